@@ -1,4 +1,4 @@
-//! The lower parts of a member, from which the higher ones are built.
+//! The foundational components of a cluster member, from which the higher-level ones are built.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
 use crate::shared_clock::SharedClock;
 
-/// Only constructors take this. Each keeps the parts that it needs.
+/// The foundational components of a cluster member. This bundle is only passed to constructors,
+/// each of which keeps just the components that it needs.
 pub(crate) struct Base {
     pub context: NodeContext,
     pub identity: Identity,

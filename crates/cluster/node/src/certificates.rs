@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::Problem;
 
-/// How an operator makes a server read its certificates and its cluster secret again.
+/// The instruction shown to operators for reloading a server's certificates and cluster secret.
 pub(crate) const RELOAD: &str = "`systemctl reload aryavarth`, or SIGHUP";
 /// The last second of the year 9999, after which dates cannot be formatted.
 const LAST_DATE: u64 = 253_402_300_799;
 
-/// A file with certificates, named by its purpose.
+/// Identifies one of the server's certificate files by its purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CertificateFile {
     /// The certificate that the server presents to clients.
@@ -26,7 +26,7 @@ pub enum CertificateFile {
 }
 
 impl CertificateFile {
-    /// Returns the name of the setting that has the path of the file.
+    /// Returns the name of the setting that specifies the path of this file.
     pub fn setting(self) -> &'static str {
         match self {
             CertificateFile::Server => "tls-cert-file",
@@ -41,9 +41,10 @@ impl CertificateFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiringCertificate {
     pub file: CertificateFile,
-    /// The end of its validity, in seconds since 1970.
+    /// The certificate's expiry time, in seconds since the Unix epoch.
     pub expires: u64,
-    /// Whether that time has passed by the clock of the server that uses the certificate.
+    /// Whether the certificate has already expired, according to the clock of the server that uses
+    /// it.
     pub has_expired: bool,
 }
 

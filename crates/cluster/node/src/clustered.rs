@@ -1,4 +1,4 @@
-//! The node as the server around it sees it.
+//! The interface through which the server accesses its cluster node.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::node::ClusterNode;
 use crate::timeouts::FAILURE_TIMEOUT;
 use crate::view::Views;
 
-/// The server's handle to its node.
+/// The server's handle to its cluster node.
 #[derive(Debug)]
 pub struct Clustered {
     /// Set once the node has started.
@@ -24,11 +24,11 @@ pub struct Clustered {
     pub shards: Arc<LocalShards>,
     pub views: Arc<Views>,
     pub timing: Timing,
-    /// Runs whatever waits for other nodes.
+    /// The runtime for tasks that communicate with other nodes.
     pub runtime: tokio::runtime::Handle,
 }
 
-/// The groups on this node, by who leads them.
+/// Counts of the Raft groups on this node that it leads, that it follows, and that have no leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standings {
     pub led: u64,
@@ -42,22 +42,23 @@ impl Clustered {
         self.views.newest().topology.as_ref().map(|it| it.mode()).unwrap_or_default()
     }
 
-    /// Whether the node has not started yet. It may belong to a cluster.
+    /// Returns whether the node is still starting, in which case it is not yet known whether it
+    /// belongs to a cluster.
     pub fn is_starting(&self) -> bool {
         self.node.get().is_none()
     }
 
-    /// Whether the node has no cluster, and `CLUSTER INIT` may found one.
+    /// Returns whether the node has no cluster and can bootstrap one with `CLUSTER INIT`.
     pub fn awaits_init(&self) -> bool {
         self.node.get().is_some_and(|node| node.awaits_init())
     }
 
-    /// `None` until the node belongs to a cluster.
+    /// Returns the running cluster member, or `None` if the node has not joined a cluster yet.
     pub fn member(&self) -> Option<&Arc<Member>> {
         self.node.get()?.member()
     }
 
-    /// Whether a group has a leader that is alive, as far as this node knows.
+    /// Returns whether `group` has a live leader, as far as this node knows.
     pub fn is_led(&self, group: &Group) -> bool {
         let (leader, role) = {
             let leadership = group.leadership();
@@ -71,15 +72,17 @@ impl Clustered {
         }
     }
 
-    /// Whether this node votes in a shard whose leader it does not reach, though other nodes may.
+    /// Returns whether this node is a voter of a shard whose leader it cannot reach, although other
+    /// nodes might.
     pub fn is_cut_off_from_leader(&self, group: &Group) -> bool {
         let view = self.views.newest();
         let replicas = view.topology.as_ref().and_then(|it| it.replicas(group.shard()));
-        // A removed replica gets no heartbeats either.
+        // Exclude replicas that are being removed, because they also stop receiving heartbeats.
         let stays = replicas.is_some_and(|it| {
             it.voters.contains(&group.node()) && it.outcome().contains(&group.node())
         });
-        // A firewall may block only the connections that this node opens.
+        // Check the other direction too, because a firewall may block only this node's outgoing
+        // connections.
         let is_missed = |member: &Arc<Member>| {
             let leader = member.leader_of(group.shard());
             leader.is_some_and(|leader| member.is_missed_by(leader))
@@ -87,7 +90,8 @@ impl Clustered {
         stays && (group.misses_leader() || self.member().is_some_and(is_missed))
     }
 
-    /// Whether `CLUSTER SLOTS` of this node still names it as the leader of a shard that it has handed over.
+    /// Returns whether this node's `CLUSTER SLOTS` reply still lists it as the leader of a shard
+    /// that it has handed over.
     pub fn is_advertised_wrongly(&self) -> bool {
         let view = self.views.newest();
         let is_named =
@@ -96,12 +100,13 @@ impl Clustered {
         shards.any(|shard| is_named(&shard) && self.shards.of(shard).lease().is_none())
     }
 
-    /// Whether this node is behind, and another one is fit for clients.
+    /// Returns whether this node is lagging while some other node is fit to serve clients.
     pub fn is_behind_others(&self) -> bool {
         let Some(member) = self.member() else { return false };
         let view = self.views.newest();
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
-        // The status may not get through a congested link, while the heartbeats of leaders do.
+        // Check the Raft groups first, because on a congested link their heartbeats may get through
+        // when the cluster status does not.
         let has_fit_leader = |group: &Group| {
             let leadership = group.leadership();
             let leadership = leadership.borrow();
@@ -112,7 +117,8 @@ impl Clustered {
             return true;
         }
         let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
-        // Right after a start the node checks its replicas itself, and the status may be older.
+        // Ignore the cluster status right after startup. It may be stale, and the node checks its
+        // own replicas during that time.
         member.uptime() > self.timing.of(FAILURE_TIMEOUT)
             && is_behind(member.id())
             && reachable.any(|(node, _)| !is_behind(*node))
@@ -130,7 +136,8 @@ impl Clustered {
         }
     }
 
-    /// Counts the replicas of this node by who leads them. A replicated server counts only its data.
+    /// Counts this node's replicas by leadership state. A replicated server counts only its data
+    /// shard.
     pub fn standings(&self) -> Standings {
         let mut standings = Standings::default();
         let mode = self.mode();
@@ -145,8 +152,8 @@ impl Clustered {
         standings
     }
 
-    /// Brings the replica of a shard up to what its leader has acknowledged by now. Returns whether
-    /// it succeeded.
+    /// Waits until the local replica of `shard` has applied every write that its leader has
+    /// acknowledged so far. Returns whether this succeeded.
     pub fn catch_up(&self, shard: ShardId) -> Later<bool> {
         let member = self.member().cloned();
         Box::pin(async move {
@@ -157,18 +164,19 @@ impl Clustered {
         })
     }
 
-    /// Ends when corrupt records were written again, or after `limit`. `None` without other nodes.
+    /// Returns a future that completes when corrupt records have been repaired or `limit` has
+    /// passed. Returns `None` if there are no other nodes to repair from.
     pub fn next_repair(&self, limit: Duration) -> Option<Later<()>> {
         self.views.newest().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
         let member = Arc::clone(self.member()?);
-        // A task, so that any thread can wait for it.
+        // Spawn a task so that the result can be awaited from any thread.
         let task = crate::tasks::begin(&self.runtime, async move {
             let _ = tokio::time::timeout(limit, member.await_repair()).await;
         });
         Some(Box::pin(async move { drop(task.await) }))
     }
 
-    /// Reports the error of a read, so that a corrupt record is repaired at once.
+    /// Reports a read error, so that the repair of a corrupt record starts immediately.
     pub fn note_failed_read(&self, error: &aryavarth::Error) {
         if let Some(member) = self.member() {
             member.note_failed_read(error);

@@ -1,4 +1,4 @@
-//! What the server gives its node.
+//! The resources that the server provides to its cluster node.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::local_shards::LocalShards;
 use crate::options::ClusterOptions;
 use crate::view::Views;
 
-/// What all parts of a node share.
+/// The resources shared by all components of a cluster node.
 #[derive(Clone)]
 pub struct NodeContext {
     pub options: Arc<ClusterOptions>,

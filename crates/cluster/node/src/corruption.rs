@@ -1,4 +1,5 @@
-//! Takes reports of corruption, and passes each one to the task that repairs, quarantines or replaces.
+//! Collects reports of corruption and routes each one to the task responsible for repair,
+//! quarantine or node replacement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,10 +15,12 @@ use crate::files::identity_file::{IdentityFile, Phase, StoreContent, is_corrupt}
 use crate::knowledge::Knowledge;
 use crate::knowledge::redundancy::{alone, only_replica};
 
-/// Maximum number of corrupt places that wait for quarantine. The next scrub finds the others.
+/// Maximum number of corrupt regions queued for quarantine. Any others are found again by the next
+/// scrub.
 const MAX_PLACES: usize = 256;
 
-/// Records corruption. If the node needs a replacement, its identity file says so.
+/// Records reports of corruption, and marks the node in its identity file if it needs to be
+/// replaced.
 pub(crate) struct CorruptionReports {
     context: NodeContext,
     knowledge: Arc<Knowledge>,
@@ -40,22 +43,23 @@ impl CorruptionReports {
         }
     }
 
-    /// Reports the error of a read. Corruption is repaired without this, but later.
+    /// Reports a read error to trigger a repair. Corruption is eventually repaired even without a
+    /// report.
     pub(crate) fn note_failed_read(&self, error: &Error) {
         if error.is_corruption() {
             self.repairs.repair_now();
         } else if error.is_unreadable() && !self.waits_to_be_replaced() {
-            // The device may read it the next time. The scrub finds out.
+            // The I/O error may be transient, so run a scrub to find out.
             self.repairs.look();
         }
     }
 
-    /// Whether this node needs a replacement.
+    /// Returns whether this node is waiting to be replaced because of corruption.
     pub(crate) fn waits_to_be_replaced(&self) -> bool {
         is_corrupt(&self.identity_file.lock())
     }
 
-    /// Adds a corrupt place. Returns whether it is new.
+    /// Queues a corrupt region for quarantine. Returns whether it was newly added.
     pub(crate) fn quarantine_later(&self, corruption: &Error) -> bool {
         let mut places = self.repairs.to_quarantine.lock();
         let is_new = places.len() < MAX_PLACES
@@ -68,7 +72,7 @@ impl CorruptionReports {
         is_new
     }
 
-    /// Asks for a replacement because corruption cannot be repaired in place.
+    /// Requests that this node be replaced, because the corruption cannot be repaired in place.
     pub(crate) fn ask_for_replacement(&self, corruption: &Error) {
         let corruption = corruption.place();
         match self.note_corrupt() {
@@ -117,22 +121,22 @@ enum Noted {
     Before,
 }
 
-/// Corruption found on this node.
+/// State and notifications shared by the tasks that repair corruption on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     pub(crate) noted: Notify,
     pub(crate) wanted: Notify,
-    /// Notified when corrupt records were written again.
+    /// Notified when corrupt records have been rewritten.
     pub(crate) rewritten: Notify,
-    /// Notified when corruption hides keys: it is unknown which ones.
+    /// Notified when corruption affects keys that cannot be identified.
     pub(crate) hidden: Notify,
-    /// Places that the next start must not read.
+    /// Corrupt regions to quarantine, so that they are not read at the next startup.
     pub(crate) to_quarantine: Mutex<Vec<aryavarth::Error>>,
     pub(crate) quarantine_wanted: Notify,
     pub counts: RepairCounts,
 }
 
-/// Counters since the start of the node.
+/// Scrub and repair statistics since the node started.
 #[derive(Debug, Default)]
 pub struct RepairCounts {
     /// Bytes read by scrubs.
@@ -141,13 +145,14 @@ pub struct RepairCounts {
     pub found: AtomicU64,
     /// Corrupt records repaired.
     pub repaired: AtomicU64,
-    /// Corrupt records that the last attempt at a repair has left.
+    /// Number of corrupt records that remained after the last repair attempt.
     pub unrepaired: AtomicU64,
     /// Comparisons of replicas that this node has completed.
     pub comparisons: AtomicU64,
-    /// Comparisons with different digests.
+    /// Number of replica comparisons in which the digests differed.
     pub mismatches: AtomicU64,
-    /// How often a majority had other records than a replica, while this node led.
+    /// Number of times that a replica's records differed from the majority's while this node was
+    /// the leader.
     pub outvoted: AtomicU64,
 }
 
@@ -158,19 +163,19 @@ impl RepairCounts {
 }
 
 impl Repairs {
-    /// Starts to repair the corrupt records that the store has noted.
+    /// Starts repairing the corrupt records that the store has detected.
     pub(crate) fn repair_now(&self) {
         self.noted.notify_one();
     }
 
-    /// Starts a repair, and waits until one has written records again.
+    /// Starts a repair and waits until some repair has rewritten records.
     pub(crate) async fn await_rewrite(&self) {
         let rewritten = self.rewritten.notified();
         self.repair_now();
         rewritten.await;
     }
 
-    /// Starts a scrub of everything now.
+    /// Starts a full scrub immediately.
     pub(crate) fn look(&self) {
         self.repair_now();
         self.wanted.notify_one();

@@ -1,5 +1,5 @@
-//! The directory of a node. The store has its own part of it; the small files beside the store are
-//! read and replaced here.
+//! Access to a node's data directory. The store manages its own files, and this module reads and
+//! replaces the small metadata files next to them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ impl DataDir {
         &self.disk
     }
 
-    /// The content of a file; `None` if there is no such file.
+    /// Returns the contents of a file, or `None` if it does not exist.
     pub(crate) fn read(&self, file: &str) -> Result<Option<Vec<u8>>, NodeError> {
         let path = self.directory.join(file);
         read_file(&*self.disk, &path).map_err(|error| unusable(path, &error))
@@ -43,8 +43,8 @@ impl DataDir {
     /// Replaces a file atomically and durably.
     ///
     /// # Errors
-    /// [`NodeError::Store`] if the disk is full, else [`NodeError::IdentityFile`]. The old file is
-    /// then still there.
+    /// Returns [`NodeError::Store`] if the disk is full, and [`NodeError::IdentityFile`] for other
+    /// failures. In either case, the old file is left in place.
     pub(crate) fn replace(&self, file: &str, bytes: &[u8]) -> Result<(), NodeError> {
         let path = self.directory.join(file);
         replace_file(&*self.disk, &path, bytes).map_err(|error| match error {
@@ -53,7 +53,7 @@ impl DataDir {
         })
     }
 
-    /// Removes a file durably. A file that does not exist is no error.
+    /// Removes a file durably. It is not an error if the file does not exist.
     pub(crate) fn remove(&self, file: &str) -> Result<(), NodeError> {
         let path = self.directory.join(file);
         let removed = match self.disk.remove(&path) {
@@ -64,7 +64,7 @@ impl DataDir {
         synced.map_err(|error| unusable(path, &error))
     }
 
-    /// A random number above 0.
+    /// Returns a random nonzero number.
     pub(crate) fn draw(&self) -> u64 {
         self.disk.random().max(1)
     }

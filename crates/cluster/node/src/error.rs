@@ -1,4 +1,5 @@
-//! Why a node cannot start, join or go on. Each message says what the operator can do.
+//! Errors that prevent a node from starting, joining a cluster or continuing to run. Each message
+//! tells the operator what to do.
 
 use std::path::{Path, PathBuf};
 
@@ -10,17 +11,17 @@ pub enum NodeError {
     /// The identity file or the version file cannot be read or written, or is invalid.
     #[error("{path}: {detail}")]
     IdentityFile { path: PathBuf, detail: String },
-    /// A setting is missing or wrong. Correct it.
+    /// A setting is missing or invalid.
     #[error("`{setting}`: {detail}")]
     Setting { setting: &'static str, detail: String },
-    /// The store has lost the node's replicas. The node must not go on under its id.
+    /// The store has lost the node's replicas, so the node must not continue under its old id.
     #[error(
         "node {node} had replicas, and the store in {directory} has none: its log was lost. Remove the node from \
          its cluster (`aryavarth cluster remove {node} --lost`), and let it join again with a new directory"
     )]
     LostStore { node: NodeId, directory: PathBuf },
-    /// The disk was rolled back: the node has forgotten writes that it acknowledged. It must not go
-    /// on under its id.
+    /// The disk was rolled back and the node has lost writes that it acknowledged, so it must not
+    /// continue under its old id.
     #[error(
         "the disk of node {node} was rolled back: its log ends at {end}, but other nodes know that it was synced \
          up to {synced}. Writes that the node acknowledged are missing. With `on-damage = \"replace\"` its next \
@@ -29,9 +30,9 @@ pub enum NodeError {
     )]
     RolledBack {
         node: NodeId,
-        /// The last sequence in the log.
+        /// The last sequence number in the log.
         end: u64,
-        /// The last sequence that was synced earlier.
+        /// The last sequence number that other nodes know to have been synced.
         synced: u64,
     },
     /// Another process is running as the same node, so one of the two directories is a copy.
@@ -56,20 +57,20 @@ pub enum NodeError {
          that runs (--addr). If it is a backup, bring its keys elsewhere with `aryavarth export` and `import`"
     )]
     OfCluster { directory: PathBuf },
-    /// The directory can no longer found or join a cluster.
+    /// The directory's current state does not allow it to bootstrap or join a cluster.
     #[error("{directory}: {detail}")]
     NotNow { directory: PathBuf, detail: &'static str },
-    /// A member of the cluster refused. The text says why, and what to do.
+    /// A cluster member rejected the request. The message explains why and what to do.
     #[error("{0}")]
     Refused(String),
-    /// Not possible now. Try again.
+    /// The operation is temporarily impossible and should be retried.
     #[error("{0}; try again")]
     Later(String),
-    /// The topology does not allow it.
+    /// The cluster topology does not allow the operation.
     #[error(transparent)]
     Topology(#[from] aryavarth_topology::Error),
-    /// The reserved key of the topology has another value. Start the node: it goes on with the last
-    /// valid topology.
+    /// The reserved key that stores the topology has been overwritten. The node can still be
+    /// started, and then uses the last valid topology.
     #[error(
         "the reserved key \\0aryavarth\\0topology was overwritten: {0}. The last valid topology is used, and is \
          stored again with the next change of the cluster"
@@ -77,7 +78,7 @@ pub enum NodeError {
     OverwrittenTopology(aryavarth_topology::Error),
     #[error(transparent)]
     Replication(#[from] aryavarth_replication::Error),
-    /// The disk failed. What is on it is known only after a restart.
+    /// The disk has failed, and its contents are uncertain until the node restarts.
     #[error(
         "the disk failed, and the node stopped so that others take over: {0}. Start it again; if the disk \
          fails once more, replace it"
@@ -91,22 +92,23 @@ pub enum NodeError {
         Mode::of_process().choose("meta group", "nodes")
     )]
     NoLeader,
-    /// The node belongs to no cluster yet. Let it join one.
+    /// The node has not joined a cluster yet.
     #[error("this node belongs to no cluster yet: let it join one")]
     NoCluster,
-    /// The node has a list of all nodes, and none of them has admitted it.
+    /// The node was configured with a list of all nodes, but none of them has admitted it to a
+    /// cluster yet.
     #[error(
         "this node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, run \
          `aryavarth cluster init` once. If a cluster exists, ask one of its members for `cluster status`"
     )]
     AwaitsInit,
-    /// The operating system refused something.
+    /// A call to the operating system failed.
     #[error("cannot {operation}: {detail}")]
     System { operation: &'static str, detail: String },
 }
 
 impl NodeError {
-    /// The node was started for another mode than that of its cluster.
+    /// Returns the error for a node that was started in a different mode from its cluster.
     pub(crate) fn other_mode(of_cluster: Mode) -> NodeError {
         let why = match of_cluster {
             Mode::Sharded => {
@@ -119,7 +121,7 @@ impl NodeError {
         NodeError::Refused(why.to_owned())
     }
 
-    /// The store waits to be replaced, and the settings do not allow it.
+    /// Returns the error for a store that needs to be replaced when the settings do not allow that.
     pub(crate) fn awaits_replacement(directory: &Path) -> NodeError {
         NodeError::NotNow {
             directory: directory.to_owned(),
@@ -128,8 +130,8 @@ impl NodeError {
         }
     }
 
-    /// Whether the topology in the store is unusable, so that another copy is needed: its record is
-    /// corrupt, or was overwritten.
+    /// Returns whether the stored topology is corrupt or has been overwritten, so that another copy
+    /// is needed.
     pub(crate) fn is_lost_topology(&self) -> bool {
         match self {
             NodeError::Store(error) => error.is_corruption() || error.is_unreadable(),
@@ -138,8 +140,8 @@ impl NodeError {
         }
     }
 
-    /// Whether the cluster or the directory forbids this start: the operator must start the node in
-    /// another way.
+    /// Returns whether the cluster or the state of the directory forbids this startup, so that the
+    /// operator must start the node differently.
     pub fn is_refusal(&self) -> bool {
         use aryavarth_replication::Error;
         use aryavarth_topology::Error::{ReleaseTooNew, ReleaseTooOld};

@@ -1,8 +1,10 @@
-//! Keeps the nodes out that a recovery has declared lost. They may return with later terms, with
-//! entries that the cluster no longer has, and with a majority of the old members.
+//! Keeps out the nodes that a recovery has declared lost. Such nodes could otherwise return with
+//! higher terms, with entries that the cluster no longer has, or even with a majority of the old
+//! membership.
 //!
-//! Each survivor has their ids in the file `cluster.lost`. Later nodes get them with the topology.
-//! A lost node that has learned of the recovery has its own id there, and does not start.
+//! Each surviving node stores their ids in the file `cluster.lost`, and nodes that join later learn
+//! them from the topology. A lost node that learns of the recovery adds its own id to that file and
+//! refuses to start from then on.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,9 +20,10 @@ use crate::messages::{PeerRequest, PeerResponse, decode, encode, retry_later};
 use crate::reserved::BACKUP_HISTORY_SETTING;
 
 const FILE: &str = "cluster.lost";
-/// The ids, separated by spaces.
+/// The topology setting that lists the ids of the lost nodes, separated by spaces.
 const SETTING: &str = "lost-nodes";
-/// Their peer addresses, separated by spaces. The nodes themselves soon leave the topology.
+/// The topology setting that lists the peer addresses of the lost nodes, separated by spaces. It is
+/// needed because the nodes themselves are soon removed from the topology.
 pub(crate) const ADDRESSES_SETTING: &str = "lost-addresses";
 /// Present if the meta group was recovered at an address that the cluster had not recorded, and
 /// therefore possibly on a copy of a directory.
@@ -32,7 +35,7 @@ struct Written {
     nodes: BTreeSet<u64>,
 }
 
-/// The nodes in the file. A file of another cluster is ignored.
+/// Reads the excluded nodes from the file, ignoring a file that belongs to another cluster.
 pub(crate) fn read(data_dir: &DataDir, cluster: ClusterId) -> Result<NodeSet, NodeError> {
     let Some(bytes) = data_dir.read(FILE)? else { return Ok(NodeSet::new()) };
     let written: Written = serde_json::from_slice(&bytes).map_err(|error| {
@@ -43,7 +46,7 @@ pub(crate) fn read(data_dir: &DataDir, cluster: ClusterId) -> Result<NodeSet, No
     Ok(written.nodes.into_iter().filter(|_| written.cluster == cluster.0).map(NodeId).collect())
 }
 
-/// Excludes more nodes. Durable when it returns.
+/// Durably adds `nodes` to the set of excluded nodes.
 pub(crate) fn add(
     data_dir: &DataDir,
     cluster: ClusterId,
@@ -62,8 +65,9 @@ fn write(data_dir: &DataDir, cluster: ClusterId, nodes: BTreeSet<u64>) -> Result
     Ok(())
 }
 
-/// Notes that this node is excluded, and returns the error that ends it. A service manager restarts
-/// its process, which must not serve if it is cut off again.
+/// Persists that this node is excluded and returns the error that shuts it down. This is necessary
+/// because a service manager will restart the process, which must not serve clients if it is
+/// partitioned again.
 pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> NodeError {
     let noted = read(data_dir, cluster).and_then(|mut nodes| {
         nodes.insert(node);
@@ -75,13 +79,15 @@ pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> No
     NodeError::Refused(notice(node))
 }
 
-/// Whether a node with this topology must end, because another one has excluded `theirs`.
+/// Returns whether `node` must shut down, given its own `topology` and the set `theirs` that
+/// another node has excluded.
 pub(crate) fn ends(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
     let own = ids(&of(topology));
     if own.is_subset(theirs) || own.is_superset(theirs) {
         return theirs.contains(&node.0);
     }
-    // Both parts were recovered. The one that has excluded fewer nodes goes on.
+    // Both sides of a partition were recovered independently. The side that excluded fewer nodes
+    // keeps running.
     (theirs.len(), theirs) < (own.len(), &own)
 }
 
@@ -89,30 +95,31 @@ pub(crate) fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-/// The nodes that a topology excludes.
+/// Returns the nodes that `topology` excludes.
 pub(crate) fn of(topology: &Topology) -> NodeSet {
     let words = topology.settings().get(SETTING).into_iter().flat_map(|ids| ids.split(' '));
     words.filter_map(|id| id.parse().ok()).map(NodeId).collect()
 }
 
-/// Where the nodes were that a topology excludes.
+/// Returns the former peer addresses of the nodes that `topology` excludes.
 pub(crate) fn addresses(topology: &Topology) -> BTreeSet<String> {
     let text = topology.settings().get(ADDRESSES_SETTING);
     text.into_iter().flat_map(|text| text.split_whitespace()).map(str::to_owned).collect()
 }
 
-/// The id for a new node.
+/// Returns an id for a new node that does not collide with any excluded node.
 pub(crate) fn next_node(topology: &Topology) -> NodeId {
     let free = of(topology).last().map_or(0, |last| last.0.saturating_add(1));
     topology.next_node().max(NodeId(free))
 }
 
-/// The changes that exclude the same nodes in the topology as on this node.
+/// Returns the topology changes that record this node's exclusions in the topology.
 pub(crate) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
     let excluded = &node.roster().excluded() | &of(topology);
     let set = |name: &str, value| Change::SetSetting { name: name.to_owned(), value: Some(value) };
     let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
-    // The old backups may have writes that the survivors lack, so they stay as they are.
+    // Start a new backup history, because the old backups may contain writes that the survivors
+    // lack and must be preserved.
     let history = format!("{:016x}", digest((topology.cluster().0, &ids)));
     let mut changes = vec![set(SETTING, ids.join(" ")), set(BACKUP_HISTORY_SETTING, history)];
     let mut addresses = addresses(topology);
@@ -138,7 +145,7 @@ pub(crate) fn digest(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Why an excluded node must end.
+/// Returns the message that explains why an excluded node must shut down.
 pub(crate) fn notice(node: NodeId) -> String {
     format!(
         "the cluster was recovered without node {node}: keep its directory, which may have writes that the \
@@ -146,7 +153,7 @@ pub(crate) fn notice(node: NodeId) -> String {
     )
 }
 
-/// The answer to any request of an excluded node.
+/// Returns the rejection that is sent for any request from an excluded node.
 pub(crate) fn answer(node: NodeId, request: &[u8]) -> Bytes {
     match decode(request) {
         Some(PeerRequest::Heartbeat(_)) => encode(&PeerResponse::Excluded),

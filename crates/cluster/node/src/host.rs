@@ -1,4 +1,4 @@
-//! What a node needs of the server around it.
+//! The interface through which a cluster node calls into the server that hosts it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,51 +17,53 @@ use crate::options::Policy;
 /// A boxed future.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The server around a node. Tests have one without clients.
+/// The server that hosts a cluster node. Tests use an implementation without clients.
 pub trait Host: Send + Sync + 'static {
-    /// Whether no write of a shard is in flight.
+    /// Returns whether `shard` has no writes in flight.
     fn is_quiet(&self, shard: ShardId) -> bool;
 
-    /// Forgets what the write path has cached of a shard: some of its keys belong to another shard now. None of them is in
-    /// flight.
+    /// Invalidates the write path's cached state for a shard, because some of its keys now belong
+    /// to another shard. No writes to those keys are in flight.
     fn renew(&self, shard: ShardId);
 
-    /// Answers client requests that the node `from` forwards.
+    /// Executes client requests forwarded by node `from` and returns the replies.
     fn answer(&self, from: NodeId, requests: Bytes) -> Later<Bytes>;
 
-    /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
+    /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`
+    /// to reject the pipe.
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
 
-    /// The state of the search indexes on this node. It must not block.
+    /// Returns the state of this node's search indexes. This must not block.
     fn search_state(&self) -> SearchState;
 
-    /// Returns the watchdog of the server. The node calls this once, at its start.
+    /// Returns the server's watchdog. The node calls this once, at startup.
     fn watchdog(&self) -> Arc<Watchdog>;
 
     /// Returns the certificates in use that have expired, or are overdue for renewal.
     fn expiring_certificates(&self) -> Vec<ExpiringCertificate>;
 
-    /// The settings that may change while the node runs.
+    /// Returns the current values of the settings that can change at runtime.
     fn policy(&self) -> Policy;
 
-    /// Whether a client without a login lacks any permission.
+    /// Returns whether unauthenticated clients are denied any permission.
     fn restricts_clients(&self) -> bool;
 
-    /// Puts the cluster-wide settings and users in force. The topology may be older than an earlier
-    /// one.
+    /// Applies the cluster-wide settings and users from `topology`, which may be older than one
+    /// passed previously.
     fn adopt(&self, topology: &Topology);
 
-    /// The settings and users that are in force.
+    /// Returns the settings and users currently in effect.
     fn profile(&self) -> Profile;
 
-    /// A digest of the profile, for heartbeats; `None` if the server has ended.
+    /// Returns a digest of the settings and users for use in heartbeats, or `None` if the server
+    /// has shut down.
     fn profile_digest(&self) -> Option<u64>;
 
-    /// The measurements and events from this second since 1970 on, for the console of another
-    /// node. `None` if the server records none.
+    /// Returns the metrics and events recorded since the Unix time `since`, in seconds, for another
+    /// node's console. Returns `None` if the server does not record any.
     fn measurements(&self, since: u64) -> Option<String>;
 
-    /// Shuts down the process, which must not go on as this node.
+    /// Shuts down the process because it must not continue to run as this node.
     fn shutdown(&self, why: NodeError);
 
     /// Records the duration and the outcome of a sync.

@@ -1,15 +1,15 @@
-//! Lets a periodic task skip its visit of all groups while they are idle.
+//! Lets a periodic task skip scanning all Raft groups while they are idle.
 
 use std::time::Duration;
 
 use aryavarth_replication::{IdlePeriod, Node};
 use tokio::time::Instant;
 
-/// A visit is repeated after this time for each group. So its share of a core does not grow with the
-/// groups, and a node with few groups skips nothing.
+/// How long a scan of all groups stays valid, per group. This keeps the CPU cost constant as the
+/// number of groups grows, while a node with few groups never skips a scan.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
 
-/// A visit of all groups, and the inputs on which its result depends.
+/// Records when all groups were last scanned, and the inputs on which the result depended.
 pub(crate) struct Visit<T> {
     inputs: T,
     at: Instant,
@@ -20,13 +20,14 @@ impl<T: PartialEq> Visit<T> {
         Visit { inputs, at: Instant::now() }
     }
 
-    /// Whether a visit of so many groups with these inputs may be skipped.
+    /// Returns whether the previous scan is still valid for these inputs and this number of groups,
+    /// so that a new one can be skipped.
     pub fn covers(&self, inputs: &T, groups: usize) -> bool {
         self.at.elapsed() < PAUSE_PER_GROUP * groups as u32 && self.inputs == *inputs
     }
 }
 
-/// The last visit of idle groups. `T` is what else the task depends on.
+/// Remembers a periodic task's last scan of the idle groups. `T` holds the task's other inputs.
 pub(crate) struct IdleWatch<T>(Option<Visit<(IdlePeriod, T)>>);
 
 impl<T> Default for IdleWatch<T> {
@@ -36,7 +37,7 @@ impl<T> Default for IdleWatch<T> {
 }
 
 impl<T: PartialEq> IdleWatch<T> {
-    /// Whether the task must visit the groups now.
+    /// Returns whether the task must scan the groups now.
     pub fn is_due(&mut self, node: &Node, inputs: T) -> bool {
         let inputs = node.idle_period().map(|period| (period, inputs));
         let both = self.0.as_ref().zip(inputs.as_ref());

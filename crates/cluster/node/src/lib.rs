@@ -1,12 +1,19 @@
-//! One member of a cluster: it joins, sends heartbeats, replicates its shards, and repairs and
-//! replaces what fails.
+//! The cluster layer of a node: joining a cluster, sending heartbeats, replicating shards, and
+//! repairing or replacing whatever fails.
 //!
-//! The crate uses `aryavarth-replication` (Raft groups), `aryavarth-topology` (placement as pure
-//! functions), `aryavarth-settings` and the engine. It knows no commands, sessions or client
-//! sockets: what it needs of the server around it is the trait [`Host`].
+//! Raft keeps the replicas of a single shard consistent, but it does not decide which nodes belong
+//! to the cluster or where the replicas should be. That information is the *topology*, which is
+//! itself replicated by a dedicated Raft group, the *meta group*. Nodes report their state in
+//! heartbeats, pure placement functions compute the next step, and this crate carries that step
+//! out. For example, moving a replica means adding a learner on the new node, waiting for it to
+//! catch up, and then changing the group's voters.
 //!
-//! Begin reading at `node.rs` (from start to stop) and `member/mod.rs` (the parts of a
-//! member). Each folder opens with a table of its files.
+//! The crate builds on the replication layer, the topology layer, the settings and the engine. It
+//! knows nothing about commands, sessions or client sockets, and reaches the surrounding server
+//! only through the [`Host`] trait.
+//!
+//! Start with `node.rs`, which covers a node's life from startup to shutdown, and `member/mod.rs`,
+//! which lists the components of a member. Each folder begins with a table of its files.
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 

@@ -1,4 +1,5 @@
-//! The end of a node: it announces that it leaves, and then its tasks stop.
+//! Tracks a node's shutdown, in which it first announces that it is leaving and then stops its
+//! tasks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,14 +10,14 @@ use tokio::sync::watch;
 pub(crate) struct Lifetime {
     /// Becomes true when the node stops.
     pub stopping: watch::Sender<bool>,
-    /// Whether an operator has asked for a stop.
+    /// Whether an operator has requested a shutdown.
     stop_requested: AtomicBool,
     /// Whether this node has announced that it is about to stop.
     leaving: AtomicBool,
 }
 
 impl Lifetime {
-    /// Returns false if a stop was requested before.
+    /// Records a shutdown request. Returns false if one was already made.
     pub(crate) fn request_stop(&self) -> bool {
         !self.stop_requested.swap(true, Ordering::AcqRel)
     }
@@ -33,7 +34,7 @@ impl Lifetime {
         *self.stopping.borrow()
     }
 
-    /// Sleeps, but wakes when the node stops.
+    /// Sleeps for `span`, or until the node shuts down.
     pub(crate) async fn rest(&self, span: Duration) {
         let mut stopping = self.stopping.subscribe();
         let _ = tokio::time::timeout(span, stopping.wait_for(|stopping| *stopping)).await;

@@ -1,4 +1,4 @@
-//! Whether this node may answer for a shard. Workers ask this with every command.
+//! Tracks whether this node may serve each shard. Workers check this for every command.
 //!
 //! ```text
 //!                    replica here?   leads, ready, lease valid?
@@ -6,9 +6,8 @@
 //!                       └── yes ──▶ Leads(lease) ─ or ─ Unsure ─ or ─ Elsewhere(leader)
 //! ```
 //!
-//! A shard can be *closed*: it accepts no new writes, so that the writes in flight finish before a
-//! transfer of leadership. It can be *barred* while it is split: it answers nothing and proposes
-//! nothing.
+//! A shard is *closed* before a leadership transfer, which holds back new writes so that those in
+//! flight can finish. It is *barred* during a split, which stops all replies and proposals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,49 +20,51 @@ use parking_lot::RwLock;
 
 use crate::messages::Difference;
 
-/// What this node may do for a shard.
+/// Whether this node may serve a shard, and if not, which node can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authority {
-    /// This node leads, and no other node can while the lease is valid.
+    /// This node is the leader, and no other node can be while the lease is valid.
     Leads(Lease),
-    /// No leader is known; or this node leads, and must not answer now.
+    /// Either no leader is known, or this node is the leader but must not serve requests at this
+    /// time.
     Unsure,
     Elsewhere(NodeId),
-    /// This node has no replica.
+    /// This node has no running replica of the shard.
     Absent,
 }
 
 #[derive(Debug, Default)]
 pub struct LocalShard {
     group: RwLock<Option<Group>>,
-    /// Number of transfers and splits for which writes wait.
+    /// Number of leadership transfers and splits that are currently holding back new writes.
     closed: AtomicU64,
     barred: AtomicBool,
     odd: AtomicBool,
     fresh: RwLock<Option<Fresh>>,
     /// The term in which this node has taken over the shard (`leadership/time_marks.rs`).
     ready: AtomicU64,
-    /// Shared by all shards.
+    /// Signals routing changes. All shards share the same signal.
     route_changes: Arc<Signal>,
 }
 
-/// This replica has everything that the leader had acknowledged at `as_of`, unless it received a
-/// snapshot since.
+/// Records that this replica contains every write that the leader had acknowledged at `as_of`.
+/// Receiving a snapshot invalidates the record.
 #[derive(Clone, Copy, Debug)]
 struct Fresh {
-    /// Of the monotonic clock.
+    /// The time as of which the replica is up to date, on the monotonic clock.
     as_of: Duration,
-    /// [`Group::snapshots`] at that time.
+    /// The value of [`Group::snapshots`] at `as_of`.
     snapshots: u64,
 }
 
 impl LocalShard {
-    /// The Raft group, if this node has a replica.
+    /// Returns the shard's Raft group, if this node has a replica.
     pub fn group(&self) -> Option<Group> {
         self.group.read().clone()
     }
 
-    /// Sets or removes the group. A new group may lack data that the old one had.
+    /// Sets or removes the shard's Raft group. This resets the freshness record, because a new
+    /// group may lack data that the old one had.
     pub fn set_group(&self, group: Option<Group>) {
         *self.fresh.write() = None;
         if let Some(group) = &group {
@@ -82,7 +83,7 @@ impl LocalShard {
         let leadership = group.leadership();
         let leadership = leadership.borrow();
         if leadership.role == Role::Stopped {
-            // The leader that it knew is outdated.
+            // A stopped replica's knowledge of the leader is stale, so treat the replica as absent.
             return Authority::Absent;
         }
         match &leadership.leader {
@@ -93,7 +94,7 @@ impl LocalShard {
         }
     }
 
-    /// Whether this node's leadership in `term` has certainly ended.
+    /// Returns whether this node's leadership in `term` has definitely ended.
     pub fn has_lost(&self, term: aryavarth::Term) -> bool {
         match self.authority() {
             Authority::Leads(lease) => lease.term != term,
@@ -102,7 +103,7 @@ impl LocalShard {
         }
     }
 
-    /// The lease, if this node leads and may answer.
+    /// Returns the leader lease if this node leads the shard and may serve it.
     #[inline]
     pub fn lease(&self) -> Option<Lease> {
         let group = self.group.read();
@@ -117,40 +118,41 @@ impl LocalShard {
         group.lease().filter(|lease| lease.term.0 == self.ready.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, or has no known successor, and must not answer now.
+    /// Returns whether this node is the last known leader of the shard but cannot serve it at this
+    /// time.
     pub fn is_hindered(&self) -> bool {
         let group = self.group.read();
         group.as_ref().is_some_and(|group| self.lease_of(group).is_none() && group.is_last_leader())
     }
 
-    /// Records that this node may answer as the leader in `term`.
+    /// Records that this node may serve the shard as its leader in `term`.
     pub fn note_ready(&self, term: u64) {
         if self.ready.swap(term, Ordering::Release) != term {
             self.route_changes.announce();
         }
     }
 
-    /// Whether this node has taken over the shard in the current term. It may have no lease at the
-    /// moment.
+    /// Returns whether this node has taken over the shard in the current term, even if it does not
+    /// currently hold a lease.
     pub fn is_ready(&self) -> bool {
         let ready = self.ready.load(Ordering::Acquire);
         let in_term = |group: Group| group.leadership().borrow().term.0 == ready;
         ready > 0 && self.group().is_some_and(in_term)
     }
 
-    /// Requires a new takeover before this node answers again.
+    /// Stops this node from serving the shard until it has taken over again.
     pub fn retire(&self) {
         self.ready.store(0, Ordering::Release);
     }
 
-    /// The term in which this node leads without having taken over.
+    /// Returns the current term if this node is the leader but has not completed the takeover.
     pub fn unready_term(&self) -> Option<u64> {
         let term = self.group()?.lease()?.term.0;
         (term != self.ready.load(Ordering::Acquire)).then_some(term)
     }
 
-    /// Records that this replica has everything that the leader had acknowledged at `as_of`, if it
-    /// has received no more than `snapshots` since.
+    /// Records that this replica contains every write that the leader had acknowledged at `as_of`.
+    /// The record is valid as long as the replica's snapshot count stays at `snapshots`.
     pub fn note_fresh(&self, as_of: Duration, snapshots: u64) {
         let mut fresh = self.fresh.write();
         if fresh.is_none_or(|fresh| (fresh.snapshots, fresh.as_of) < (snapshots, as_of)) {
@@ -158,7 +160,7 @@ impl LocalShard {
         }
     }
 
-    /// The maximum age of this replica's data, if known.
+    /// Returns an upper bound for the staleness of this replica's data, if known.
     pub fn age(&self) -> Option<Duration> {
         let fresh = (*self.fresh.read()).filter(|_| !self.is_odd())?;
         let group = self.group.read();
@@ -166,7 +168,8 @@ impl LocalShard {
         (Some(fresh.snapshots) == snapshots).then(|| clock::monotonic().saturating_sub(fresh.as_of))
     }
 
-    /// Whether the replica differed from the majority, and must answer no client.
+    /// Returns whether this replica was found to differ from the majority, in which case it must
+    /// not serve clients.
     #[inline]
     pub(crate) fn is_odd(&self) -> bool {
         self.odd.load(Ordering::Acquire)
@@ -179,24 +182,25 @@ impl LocalShard {
         }
     }
 
-    /// Whether a snapshot is being received.
+    /// Returns whether this replica is receiving a snapshot.
     pub fn is_receiving(&self) -> bool {
         let group = self.group.read();
         group.as_ref().is_some_and(|group| group.snapshots().is_none())
     }
 
-    /// As [`Group::lock_records`]; `None` without a replica here.
+    /// Locks the shard's records like [`Group::lock_records`]. Also returns `None` if this node has
+    /// no replica.
     pub fn lock_records(&self) -> Option<RecordsLock> {
         self.group.read().as_ref()?.lock_records()
     }
 
-    /// Whether new writes must wait.
+    /// Returns whether new writes to the shard must wait.
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire) > 0
     }
 
-    /// Makes new writes wait until [`open`](LocalShard::open).
+    /// Makes new writes wait until [`open`](LocalShard::open) is called.
     pub fn close(&self) {
         self.closed.fetch_add(1, Ordering::Release);
     }
@@ -206,13 +210,13 @@ impl LocalShard {
         self.route_changes.announce();
     }
 
-    /// Whether nothing may be answered or proposed.
+    /// Returns whether all replies and proposals for the shard are suspended.
     #[inline]
     pub fn is_barred(&self) -> bool {
         self.barred.load(Ordering::SeqCst)
     }
 
-    /// Stops all answers and proposals until [`unbar`](LocalShard::unbar).
+    /// Suspends all replies and proposals until [`unbar`](LocalShard::unbar) is called.
     pub fn bar(&self) {
         self.barred.store(true, Ordering::SeqCst);
     }
@@ -223,16 +227,16 @@ impl LocalShard {
     }
 }
 
-/// All shards, as this node has them.
+/// This node's local state for every shard.
 #[derive(Debug)]
 pub struct LocalShards {
-    /// By number, the meta group first. Allocated for the maximum: the real number is known only
-    /// after joining.
+    /// The shards, indexed by number with the meta group first. The table has the maximum size,
+    /// because the actual count is only known after joining a cluster.
     shards: Box<[LocalShard]>,
     slots: Arc<Slots>,
-    /// By range of slots: the commands that this node has run as the leader.
+    /// For each slot range, the number of commands that this node has executed as the leader.
     commands: Box<[AtomicU64]>,
-    /// By range of slots: whether there was such a command.
+    /// For each slot range, whether a command has been executed since the flag was last cleared.
     used: Box<[AtomicBool]>,
 }
 
@@ -248,25 +252,28 @@ impl Default for LocalShards {
 }
 
 impl LocalShards {
+    /// Returns the local state of `shard`.
+    ///
     /// # Panics
-    /// If the number is above the maximum.
+    /// Panics if the shard number exceeds the maximum.
     #[inline]
     pub fn of(&self, shard: ShardId) -> &LocalShard {
         &self.shards[usize::from(shard.0)]
     }
 
-    /// Announces the changes after which a request that waits for a leader may have a route.
+    /// Returns the signal that is raised whenever a request waiting for a leader may have become
+    /// routable.
     pub fn route_changes(&self) -> &Arc<Signal> {
         &self.of(META_GROUP).route_changes
     }
 
-    /// Which shard owns each slot.
+    /// Returns the mapping from slots to the shards that own them.
     #[inline]
     pub fn slots(&self) -> &Arc<Slots> {
         &self.slots
     }
 
-    /// Counts a command for the load of its shard.
+    /// Counts a command on `slot` towards the load of its shard.
     #[inline]
     pub fn count_command(&self, slot: Slot) {
         if let Some(ranges) = self.slots.most() {
@@ -278,7 +285,7 @@ impl LocalShards {
         }
     }
 
-    /// The ranges that had a command since the last call.
+    /// Returns the slot ranges in which a command has been executed since the last call.
     pub(crate) fn take_used(&self) -> impl Iterator<Item = ShardId> + '_ {
         let ranges = (0..=self.slots.most().map_or(0, |most| most.get())).map(ShardId);
         ranges.filter(|range| {
@@ -287,24 +294,25 @@ impl LocalShards {
         })
     }
 
-    /// The commands for a range since the last call.
+    /// Returns the number of commands executed in a slot range since the last call.
     pub(crate) fn take_commands(&self, range: ShardId) -> u64 {
         self.commands[usize::from(range.0)].swap(0, Ordering::Relaxed)
     }
 
-    /// The shards that this node leads now, without the meta group.
+    /// Returns the shards that this node currently leads, excluding the meta group.
     pub fn led(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.slots.map().into_iter().flat_map(ShardMap::shards);
         shards.filter(|shard| self.of(*shard).lease().is_some())
     }
 
-    /// The numbers of the shards whose replicas here are [odd](LocalShard::is_odd).
+    /// Returns the numbers of the shards whose local replicas have [diverged](LocalShard::is_odd)
+    /// from the majority.
     pub(crate) fn odd(&self) -> impl Iterator<Item = u16> + '_ {
         let most = self.slots.most().map_or(0, |most| most.get());
         (META_GROUP.0..=most).filter(|number| self.of(ShardId(*number)).is_odd())
     }
 
-    /// All groups with a replica here, the meta group first.
+    /// Returns all groups that have a replica on this node, starting with the meta group.
     pub fn groups(&self) -> impl Iterator<Item = (ShardId, Group)> + '_ {
         let numbers = META_GROUP.0..=ShardCount::MAX.get();
         numbers.map(ShardId).filter_map(|shard| Some((shard, self.of(shard).group()?)))

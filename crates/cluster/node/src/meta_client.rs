@@ -1,4 +1,4 @@
-//! Requests to the leader of the meta group, which may be this node.
+//! Routes requests to the current leader of the meta group, which may be this node.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,9 +19,10 @@ use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// How long to look for the leader of the meta group.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// An operator's request outlasts this many leaders of the meta group.
+/// Maximum number of successive meta group leaders for which an operator's request gets a fresh
+/// timeout.
 const MAX_LEADERS: usize = 4;
-/// Delay before the next attempt.
+/// Delay before a request to the leader of the meta group is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Answers the requests that this node sends to itself.
@@ -54,7 +55,7 @@ impl MetaClient {
     }
 
     pub(crate) fn set_responder(&self, responder: Weak<dyn Responder>) {
-        // Called once.
+        // Setting the responder cannot fail, because this method is called only once.
         let _ = self.responder.set(responder);
     }
 
@@ -65,7 +66,8 @@ impl MetaClient {
         loop {
             let leader = self.knowledge.lock().leaders.get(&META_GROUP).copied();
             let answer = self.ask_once(&question).await;
-            // A leader may work for long, and then fail. The search for the next one begins only now.
+            // Restart the timeout, because a leader may work on an admin request for a long time
+            // and then fail, leaving no time to find its successor.
             if matches!(question, PeerRequest::Admin(_))
                 && asked.len() < MAX_LEADERS
                 && asked.insert(leader)
@@ -80,7 +82,7 @@ impl MetaClient {
         }
     }
 
-    /// The topology that the leader of the meta group knows. This node adopts it.
+    /// Fetches the topology from the leader of the meta group, applies it locally and returns it.
     pub(crate) async fn fetch_topology(&self) -> Result<Arc<Topology>, NodeError> {
         let news = match self.ask(PeerRequest::Overview).await {
             PeerResponse::News(news) => news,
@@ -103,7 +105,7 @@ impl MetaClient {
         }
     }
 
-    /// Answers a request on this node, whether it leads or not.
+    /// Handles a request locally, whether or not this node leads the meta group.
     pub(crate) async fn ask_self(&self, question: PeerRequest) -> PeerResponse {
         match self.responder.get().and_then(Weak::upgrade) {
             Some(responder) => responder.respond(question).await,

@@ -1,4 +1,9 @@
-//! The topology of the cluster: a record of the meta group, which its leader changes.
+//! Stores and updates the cluster topology.
+//!
+//! The topology is a single record replicated by the meta group, the Raft group for cluster
+//! metadata, and only that group's leader can change it. A node learns of a new topology by
+//! applying the log entry or through its heartbeat exchange with other nodes, and then publishes it
+//! for routing clients.
 //!
 //! ```text
 //!  change ─▶ entry of the meta group ─▶ applied ─▶ follow_topology ─┐
@@ -25,14 +30,16 @@ use crate::tasks::{all, spawn};
 use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT};
 use crate::{exclusion, reserved};
 
-/// Follows the topology, and changes it if this node leads the meta group.
+/// Keeps this node's copy of the topology up to date, and commits topology changes while this node
+/// leads the meta group.
 pub(crate) struct MetaGroup {
     context: NodeContext,
     node: Arc<Node>,
     knowledge: Arc<Knowledge>,
     peers: Arc<Peers>,
     pub version_file: VersionFile,
-    /// Held while the topology is changed: from reading it until the change is applied.
+    /// Serializes topology changes. Held from reading the topology until the change has been
+    /// applied.
     changing: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the reconciler.
     pub reconcile_now: Notify,
@@ -57,7 +64,7 @@ impl MetaGroup {
         }
     }
 
-    /// Reads the topology whenever the meta group has applied an entry.
+    /// Reloads the topology from the store each time the meta group applies a log entry.
     pub(crate) async fn follow_topology(self: Arc<Self>, group: Group) {
         loop {
             let applied = group.applied().map_or(0, |id| id.index.0 + 1);
@@ -76,9 +83,10 @@ impl MetaGroup {
         }
     }
 
-    /// Replaces the known topology by a newer one.
+    /// Installs `topology` as this node's current topology if it has a newer epoch.
     pub(crate) fn note_topology(&self, topology: Topology) {
-        // A node that was lost during the finalization has not confirmed the version, and may be too old.
+        // A node that was considered lost when an upgrade was finalized never confirmed the new
+        // version, so its release may be too old.
         let release = self.context.options.newest_version;
         let version = topology.version();
         if release < version {
@@ -100,7 +108,8 @@ impl MetaGroup {
             gone.into_iter().for_each(|id| self.node.roster().forget(id));
             known.last_seen.retain(|node| topology.node(node).is_some());
             match &known.topology {
-                // A node may have reported an address that is newer than the topology.
+                // Update only new or moved nodes, because the roster may hold an address that is
+                // newer than the topology's.
                 Some(old) => refill(self.node.roster(), &known, old, &topology),
                 None => fill(self.node.roster(), &topology),
             }
@@ -111,12 +120,13 @@ impl MetaGroup {
             self.context.shards.slots().open(topology.shards().shards());
             known.topology = Some(Arc::clone(&topology));
             self.knowledge.publish(&known);
-            // Under the lock, so that the newest topology is written last.
+            // Write while holding the lock, so that an older topology cannot overwrite a newer one.
             saved_topology::write(&self.context.options.data_dir, &topology);
         }
         self.knowledge.epoch.send_replace(topology.epoch().0);
         self.reconcile_now.notify_one();
-        // The other way round is the first step towards a sharded cluster.
+        // A node in replicated mode cannot serve a sharded cluster. The opposite mismatch is
+        // allowed, because it is the first step of enabling sharding.
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
             self.context.host.shutdown(NodeError::other_mode(Mode::Sharded));
         }
@@ -130,21 +140,21 @@ impl MetaGroup {
             );
             return self.context.host.shutdown(NodeError::Refused(why));
         }
-        // The answer to a heartbeat ends this node.
+        // Keep running for now. A heartbeat response will tell this removed node when to shut down.
         tracing::warn!(
             "node {id} is no longer a member. It keeps running only while the cluster has no \
              quorum, so that `aryavarth cluster recover` can use its replicas"
         );
     }
 
-    /// Changes the topology. Returns once the change is applied here. Only the leader of the meta
-    /// group can do this.
+    /// Commits a topology change and waits until it has been applied locally. Fails unless this
+    /// node leads the meta group.
     pub(crate) async fn log(&self, change: &Change) -> Result<(), NodeError> {
         self.change(|_| Ok(change.clone())).await.map(drop)
     }
 
-    /// Changes the topology as `decide` says, which is given the newest one. Changes run one at a
-    /// time and are bound to the term in which the topology was read, so none overwrites another.
+    /// Calls `decide` with the latest topology and commits the change that it returns. Changes are
+    /// serialized and tied to the term in which the topology was read, so no update can be lost.
     pub(crate) async fn change(
         &self,
         decide: impl FnOnce(&Topology) -> Result<Change, NodeError>,
@@ -152,7 +162,8 @@ impl MetaGroup {
         let changing = Arc::clone(&self.changing).lock_owned().await;
         let group = self.context.shards.of(META_GROUP).group().ok_or(NodeError::NoLeader)?;
         let lease = group.lease().ok_or(NodeError::NoLeader)?;
-        // A leader with a lease has applied everything that was acknowledged.
+        // The stored topology is current, because a leader with a lease has applied every
+        // acknowledged entry.
         let stored = stored_topology(&self.context.store);
         let is_overwritten = matches!(stored, Err(NodeError::OverwrittenTopology(_)));
         let topology = match is_overwritten {
@@ -164,8 +175,8 @@ impl MetaGroup {
         if topology.apply(&change)? == Applied::Changed || is_overwritten {
             let mut batch = WriteBatch::new();
             batch.set(reserved::TOPOLOGY, topology.encode());
-            // In a task of its own: the caller may be cancelled, and the next change must still see
-            // this one.
+            // Propose in a separate task that holds the lock, so that the next change sees this one
+            // even if the caller is cancelled.
             let proposed = spawn(async move {
                 let outcome = group.propose(Arc::new(batch), Basis::Term(lease.term)).await;
                 drop(changing);
@@ -173,7 +184,7 @@ impl MetaGroup {
             });
             proposed.await.map_err(|_| NodeError::NoLeader)??;
             match &change {
-                // The code of functions is the users'.
+                // Do not log the value, which contains the source code of users' functions.
                 Change::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "functions changed");
                 }
@@ -186,7 +197,7 @@ impl MetaGroup {
                         "data replacement changed phase"
                     );
                 }
-                // The value has digests of passwords.
+                // Do not log the value, which contains password hashes.
                 Change::SetSetting { name, .. } if name == SHARED_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "cluster-wide settings changed");
                 }
@@ -195,8 +206,9 @@ impl MetaGroup {
                 {
                     tracing::info!(epoch = topology.epoch().0, name, "shard weights changed");
                 }
-                // This line would mention shards, which a replicated server hides from its operator.
-                // The reconciler logs the same step in terms of leaders and followers.
+                // Log at debug level, because the change mentions shards, which a replicated server
+                // hides from its operator. The reconciler logs the same step in terms of leaders
+                // and followers.
                 _ if topology.mode() == Mode::Replicated && change.shard().is_some() => {
                     tracing::debug!(epoch = topology.epoch().0, ?change, "topology changed");
                 }
@@ -207,8 +219,8 @@ impl MetaGroup {
         Ok(topology)
     }
 
-    /// Sends the known topology to the other nodes, and waits for the reachable ones. A node that
-    /// misses it gets it with the answer to its next heartbeat.
+    /// Sends the current topology to all other nodes, and waits for the reachable ones to respond.
+    /// A node that misses it receives it in its next heartbeat response.
     pub async fn broadcast_topology(&self) {
         let Some(topology) = self.knowledge.topology() else { return };
         let request = Arc::new(PeerRequest::Adopt(topology.encode()));
@@ -225,9 +237,11 @@ impl MetaGroup {
         all(awaited).await;
     }
 
-    /// Whether the known topology has all changes from before the start of this node.
+    /// Returns whether this node's topology is known to include every change committed before the
+    /// node started.
     pub fn confirm_topology(&self) -> bool {
-        // A leader with a lease has applied everything that was acknowledged.
+        // The stored topology is current if this node holds the leader lease, because it has then
+        // applied every acknowledged entry.
         if self.is_led_here()
             && let Ok(Some(topology)) = stored_topology(&self.context.store)
         {
@@ -242,14 +256,14 @@ impl MetaGroup {
         self.context.shards.of(META_GROUP).lease().is_some()
     }
 
-    /// Takes a topology that another node has sent.
+    /// Decodes a topology received from another node, and installs it if it is newer.
     pub(crate) fn adopt(&self, encoded: &[u8]) -> Result<(), NodeError> {
         self.note_topology(Topology::decode(encoded)?);
         Ok(())
     }
 }
 
-/// Accepts the nodes of a topology, and records where they are.
+/// Registers every node of `topology` in the roster, with its incarnation and peer address.
 pub(crate) fn fill(roster: &Roster, topology: &Topology) {
     roster.exclude(exclusion::of(topology));
     roster.set_voters(meta_voters(topology));
@@ -284,7 +298,7 @@ pub(crate) fn meta_voters(topology: &Topology) -> NodeSet {
     topology.replicas(META_GROUP).map(|group| group.voters.clone()).unwrap_or_default()
 }
 
-/// The topology in the store.
+/// Reads the topology record from the store, or returns `None` if there is none.
 pub(crate) fn stored_topology(store: &KvStore) -> Result<Option<Topology>, NodeError> {
     use aryavarth_topology::Error;
     let record = store.get(reserved::TOPOLOGY)?;

@@ -1,4 +1,7 @@
-//! A node from start to stop: who it is, and how it becomes a member of a cluster.
+//! The lifecycle of a node: establishing its identity, becoming a cluster member and shutting down.
+//!
+//! A node without an identity file bootstraps a new cluster, joins an existing one or waits for an
+//! operator, depending on how it was started:
 //!
 //! ```text
 //!  no identity file ── Start::Found ──▶ founding ─┐
@@ -7,7 +10,7 @@
 //!                   ── Start::Resume ─▶ waits for CLUSTER MEET
 //! ```
 //!
-//! What it does as a member begins in `member/mod.rs`.
+//! The work that a node does once it is a member starts in `member/mod.rs`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -39,7 +42,7 @@ use crate::status::ClusterStatus;
 use crate::tasks::begin;
 use crate::view::Views;
 
-/// Most threads for replication and other work between nodes.
+/// Maximum number of runtime threads for replication and other communication between nodes.
 const MAX_THREADS: usize = 2;
 
 /// A node, which may not belong to a cluster yet.
@@ -48,18 +51,20 @@ pub struct ClusterNode {
     runtime: Mutex<Option<Runtime>>,
     handle: Handle,
     member: OnceLock<Arc<Member>>,
-    /// Addresses to ask for admission.
+    /// The peer addresses to which this node sends join requests.
     contacts: Contacts,
-    /// Set if the node started without a cluster, and with a list of all nodes.
+    /// State for `CLUSTER INIT`. Only set if the node started without a cluster and with a `join`
+    /// list of all nodes.
     listed: OnceLock<Listed>,
-    /// Answers at the peer address while the node has neither a cluster nor an address to ask.
+    /// Responds to probes at the peer address while the node has neither a cluster nor a contact
+    /// address.
     idle_listener: Mutex<Option<ProbeListener>>,
 }
 
-/// The nodes that may found a cluster together.
+/// The nodes in the `join` list, which can bootstrap a cluster together.
 struct Listed {
     nodes: Vec<String>,
-    /// To the task that waits for a cluster.
+    /// Sends `CLUSTER INIT` requests to the task that is waiting for a cluster.
     requests: mpsc::Sender<InitRequest>,
 }
 
@@ -71,14 +76,14 @@ impl fmt::Debug for ClusterNode {
     }
 }
 
-/// Half of the CPUs: the other half serves clients. Two threads on one CPU would only
-/// wake each other.
+/// Returns the number of runtime threads: up to half of the CPUs, leaving the rest to serve
+/// clients. Two threads sharing one CPU would only keep waking each other.
 fn threads() -> usize {
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
     (cpus / 2).clamp(1, MAX_THREADS)
 }
 
-/// The threads of a node.
+/// Builds the Tokio runtime that runs replication and the node's other cluster tasks.
 pub fn runtime() -> Result<Runtime, NodeError> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads())
@@ -92,8 +97,8 @@ pub fn runtime() -> Result<Runtime, NodeError> {
 }
 
 impl ClusterNode {
-    /// Starts a node. A node that was a member or founds a cluster is one when this returns;
-    /// otherwise it keeps trying to join in the background.
+    /// Starts a node. If it already belongs to a cluster or bootstraps one, it is a member when
+    /// this returns. Otherwise it keeps trying to join in the background.
     pub fn start(
         runtime: Runtime,
         options: ClusterOptions,
@@ -108,7 +113,7 @@ impl ClusterNode {
         Ok(node)
     }
 
-    /// As [`start`](ClusterNode::start), as part of a task on a simulated host.
+    /// Starts a node like [`start`](ClusterNode::start), but from a task on a simulated host.
     #[cfg(feature = "simulated-cluster")]
     pub async fn start_simulated(
         context: NodeContext,
@@ -188,7 +193,8 @@ impl ClusterNode {
         }
     }
 
-    /// Writes the identity file of a new cluster. From then on, every start continues to found it.
+    /// Writes the identity file for a new cluster. Once the file exists, an interrupted bootstrap
+    /// resumes at the next startup.
     fn begin_founding(
         &self,
         shards: Sharding,
@@ -216,15 +222,17 @@ impl ClusterNode {
 
     fn become_member(&self, member: Arc<Member>, contacts: &[String]) {
         member.begin(&contacts.into());
-        // Set once: at the start, or by the one task that joins.
+        // The member is set only once, either at startup or by the single task that joins the
+        // cluster.
         let _ = self.member.set(member);
     }
 
-    /// Joins the cluster that the node with the peer address `member` belongs to, and retries until
-    /// it succeeds. Another call adds an address to try.
+    /// Starts joining the cluster of the node at peer address `member`, retrying in the background
+    /// until it succeeds. Further calls add more addresses to try.
     ///
     /// # Errors
-    /// [`NodeError::NotNow`] if the node already belongs to a cluster.
+    /// Returns [`NodeError::NotNow`] if the node already belongs to a cluster or its store contains
+    /// keys.
     pub fn meet(self: &Arc<Self>, member: String) -> Result<(), NodeError> {
         let directory = self.context.options.data_dir.directory().to_owned();
         if self.member.get().is_some() {
@@ -237,13 +245,14 @@ impl ClusterNode {
             return Err(NodeError::NotNow { directory, detail });
         }
         if self.contacts.add(member) == Asked::First {
-            // Without a list of all nodes, no request to found a cluster arrives.
+            // Pass a closed channel, because bootstrap requests are only sent to a node that has a
+            // list of all nodes.
             self.begin_waiting(mpsc::channel(1).1);
         }
         Ok(())
     }
 
-    /// Stops the listener of an idle node, so that its successor can bind the peer address.
+    /// Stops the idle node's probe listener, so that another listener can bind the peer address.
     async fn release_peer_address(&self) {
         let listener = self.idle_listener.lock().take();
         if let Some(listener) = listener {
@@ -276,7 +285,7 @@ impl ClusterNode {
         }
         nodes.iter().for_each(|node| _ = self.contacts.add(node.clone()));
         let (requests, received) = mpsc::channel(1);
-        // Set once, at the start.
+        // Setting the list cannot fail, because this runs only once, at startup.
         let _ = self.listed.set(Listed { nodes, requests });
         self.begin_waiting(received);
     }
@@ -300,7 +309,8 @@ impl ClusterNode {
             Some(identity_file) => Ok(identity_file),
             None => {
                 let identity_file = IdentityFile::draw(data_dir, Phase::Joining);
-                // A directory with keys stays that of a standalone server until it founds a cluster.
+                // A directory that contains keys gets no identity file yet, so that it remains
+                // standalone until it bootstraps a cluster.
                 if !has_keys {
                     identity_file.write(data_dir)?;
                 }
@@ -329,19 +339,19 @@ impl ClusterNode {
                 let founded =
                     async { self.found(self.begin_founding(shards, factor)?, listed).await };
                 let founded = founded.await;
-                // The operator may be gone.
+                // The operator's client may have disconnected, so a send error is ignored.
                 let _ = outcome.send(founded.clone());
                 founded
             }
         }
     }
 
-    /// Founds a cluster, which the other listed nodes then join. Returns the number of listed nodes.
-    /// Blocks.
+    /// Bootstraps a cluster, which the other nodes in the `join` list then join. Blocks the calling
+    /// thread, and returns the number of listed nodes.
     ///
     /// # Errors
-    /// [`NodeError::Refused`] or [`NodeError::Later`] unless all listed nodes confirm that they have
-    /// no cluster. Nothing has changed then.
+    /// Returns [`NodeError::Refused`] or [`NodeError::Later`], without changing anything, unless
+    /// every listed node confirms that it has no cluster.
     pub fn init(&self, shards: Sharding, factor: ReplicationFactor) -> Result<usize, NodeError> {
         let refusal = |why: &str| NodeError::Refused(why.to_owned());
         let has_cluster =
@@ -354,20 +364,23 @@ impl ClusterNode {
         })?;
         let (outcome, founded) = oneshot::channel();
         self.handle.block_on(async {
-            // If the node no longer waits, the request is dropped with its sender.
+            // If the node is no longer waiting, the request is dropped along with its `outcome`
+            // sender, and the receiver reports the failure.
             let _ = listed.requests.send(InitRequest { shards, factor, outcome }).await;
             founded.await.map_err(|_| has_cluster())?
         })?;
         Ok(listed.nodes.len())
     }
 
-    /// Founds a cluster of this node alone, as [`Start::Found`] does. Blocks.
+    /// Bootstraps a single-node cluster, as [`Start::Found`] does. Blocks the calling thread.
     ///
     /// # Errors
-    /// [`NodeError::Refused`] if the node has a cluster, or has been asked to join one.
+    /// Returns [`NodeError::Refused`] if the node already belongs to a cluster or has been asked to
+    /// join one.
     pub fn init_alone(&self, shards: Sharding, factor: ReplicationFactor) -> Result<(), NodeError> {
         let options = &self.context.options;
-        // With a contact, neither a second call nor `meet` begins anything.
+        // Adding this node as a contact prevents a second call, or `meet`, from starting another
+        // bootstrap or join.
         if IdentityFile::read(&options.data_dir)?.is_some()
             || self.contacts.add(options.peer.to_string()) != Asked::First
         {
@@ -377,29 +390,32 @@ impl ClusterNode {
         self.handle.block_on(self.found(self.begin_founding(shards, factor)?, &[]))
     }
 
-    /// Whether the node has no cluster, and [`init`](ClusterNode::init) may found one.
+    /// Returns whether the node has no cluster yet and can bootstrap one with
+    /// [`init`](ClusterNode::init).
     pub fn awaits_init(&self) -> bool {
         self.member.get().is_none() && self.listed.get().is_some()
     }
 
-    /// The member, or an error that says how the node gets a cluster.
+    /// Returns the cluster member, or an error that tells the operator how to create or join a
+    /// cluster.
     fn member_or_advice(&self) -> Result<&Arc<Member>, NodeError> {
         let advice = if self.awaits_init() { NodeError::AwaitsInit } else { NodeError::NoCluster };
         self.member.get().ok_or(advice)
     }
 
-    /// `None` until the node belongs to a cluster.
+    /// Returns this node's state as a cluster member, or `None` if it does not belong to a cluster
+    /// yet.
     pub fn member(&self) -> Option<&Arc<Member>> {
         self.member.get()
     }
 
-    /// The threads of the node.
+    /// Returns a handle to the node's Tokio runtime.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Transfers all leaderships to other nodes. Clients find the new leaders while this node still
-    /// answers them.
+    /// Transfers all leaderships to other nodes, so that clients can discover the new leaders while
+    /// this node is still responding.
     pub fn transfer_leaderships(&self) {
         if let Some(member) = self.member.get() {
             self.handle.block_on(member.transfer_all_leaderships());
@@ -417,28 +433,29 @@ impl ClusterNode {
         }
     }
 
-    /// Executes an operator's request. Returns when it is in the log of the meta group, or when it
-    /// is done if that is quick. Blocks.
+    /// Executes an operator's request. Blocks until the request is in the meta group's log or, for
+    /// quick operations, until it has completed.
     pub fn request(&self, request: AdminRequest) -> Result<(), NodeError> {
         self.handle().block_on(self.send_admin_request(request))
     }
 
-    /// As [`request`](ClusterNode::request), without blocking.
+    /// Executes an operator's request. This is the asynchronous version of
+    /// [`request`](ClusterNode::request).
     pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
         self.member_or_advice()?.send_admin_request(request).await
     }
 
-    /// Confirms that `node` has moved to the peer address `peer`, so that the members accept a
-    /// process that claims to be the node from there. Blocks.
+    /// Confirms that `node` has moved to the peer address `peer`, so that the members accept it
+    /// there. Blocks the calling thread.
     ///
     /// # Errors
-    /// [`NodeError::Refused`] if the node is still running at another address.
+    /// Returns [`NodeError::Refused`] if the node is still running at another address.
     pub fn set_address(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
         self.handle().block_on(self.member_or_advice()?.set_address(node, peer))
     }
 
-    /// The state of the cluster, from the leader of the meta group; if there is none, as this node
-    /// knows it. Blocks.
+    /// Returns the cluster status as seen by the leader of the meta group, or by this node if there
+    /// is no leader. Blocks the calling thread.
     pub fn status(&self) -> Result<ClusterStatus, NodeError> {
         self.handle().block_on(self.collect_status())
     }
@@ -447,24 +464,28 @@ impl ClusterNode {
         self.member_or_advice()?.status().await
     }
 
-    /// The settings and users of the reachable nodes of a status. Blocks.
+    /// Collects the settings and users of every node that `status` lists as reachable. Blocks the
+    /// calling thread.
     pub fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
         let collect = |member: &Arc<Member>| self.handle().block_on(member.profiles(status));
         self.member().map(collect).unwrap_or_default()
     }
 
-    /// The topology that the leader of the meta group knows. This node adopts it. Blocks.
+    /// Fetches the topology from the leader of the meta group and applies it locally. Blocks the
+    /// calling thread.
     pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
         let member = self.member_or_advice()?;
         self.handle().block_on(member.fetch_topology())
     }
 }
 
-/// Plans a recovery, and executes it if `code` is that of the plan.
+/// Plans a recovery from quorum loss, and executes it if `code` matches the plan's confirmation
+/// code.
 ///
 /// # Errors
-/// [`NodeError::Refused`] if all groups have a majority, if a survivor reaches a lost node, or if the
-/// code is that of another plan. Nothing has changed then. Other errors say how to continue.
+/// Returns [`NodeError::Refused`], without changing anything, if every group has a quorum, if a
+/// survivor can reach a lost node, or if the code belongs to a different plan. Other errors explain
+/// how to proceed.
 pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery, NodeError> {
     node.member_or_advice()?.recover(code).await
 }

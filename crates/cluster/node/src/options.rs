@@ -1,4 +1,5 @@
-//! The options of a node, and those settings that may change while it runs.
+//! A node's configuration: options that are fixed at startup, and settings that can change at
+//! runtime.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,30 +12,32 @@ use aryavarth_topology::{Address, ClusterVersion, Mode, SplitLimits, UsageHistor
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
 
-/// A generated secret has at least this many bytes.
+/// Minimum recommended length of a cluster secret, in bytes. Generated secrets are at least this
+/// long.
 const SHORTEST_SECRET: usize = 16;
 
-/// The options of a node, fixed at its start.
+/// The cluster options of a node that are fixed at startup.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     pub data_dir: DataDir,
-    /// The address where other nodes reach it, and from which it reaches them.
+    /// The address at which this node accepts connections from other nodes, and from which it
+    /// connects to them.
     pub peer: SocketAddr,
-    /// The address where clients reach it.
+    /// The address at which clients reach this node.
     pub client: Address,
-    /// The address where clients reach its Sentinel port, if it has one.
+    /// The address at which clients reach this node's Sentinel port, if it has one.
     pub sentinel: Option<Address>,
-    /// How its clients see the cluster.
+    /// Whether clients see a sharded cluster or a single replicated server.
     pub mode: Mode,
     /// The failure domain. Replicas of a shard are spread over zones.
     pub zone: Option<Zone>,
-    /// The secret of the cluster.
+    /// The shared secret with which nodes authenticate each other.
     pub secret: Secret,
     /// Certificates for connections between nodes; `None` without TLS.
     pub tls: Option<Tls>,
-    /// The timeouts between nodes.
+    /// The timeouts for communication between nodes.
     pub timing: Timing,
-    /// The cluster version of this release. Tests give other ones.
+    /// The newest cluster version that this release supports. Tests can override it.
     pub newest_version: ClusterVersion,
     /// The simulated network, if any.
     #[cfg(feature = "simulated-cluster")]
@@ -44,30 +47,33 @@ pub struct ClusterOptions {
 /// Settings that may change while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// After this long without a heartbeat, a node is removed; `None`: never.
+    /// How long a node may go without a heartbeat before it is removed. `None` disables automatic
+    /// removal.
     pub lost_after: Option<Duration>,
-    /// Most entries that each Raft log keeps for followers that fall behind.
+    /// Maximum number of entries that each Raft log retains for lagging followers.
     pub log_keep: u64,
-    /// The time in which all records are read to find corruption; `None`: never.
+    /// The period over which the scrubber reads every record to detect corruption. `None` disables
+    /// scrubbing.
     pub scrub_period: Option<Duration>,
     /// What to do with a store whose corruption cannot be repaired.
     pub on_damage: OnCorruption,
-    /// After this long with a new release, the node agrees that the upgrade is finalized; `None`: never.
+    /// How long the node runs a new release before it agrees to finalize the upgrade. `None`
+    /// disables automatic finalization.
     pub finalize_after: Option<Duration>,
     /// Whether the server records a change stream.
     pub records_changes: bool,
     pub split_limits: SplitLimits,
-    /// Time between two samples of the usage of shards.
+    /// Interval at which the size and load of shards are sampled.
     pub sample_interval: Duration,
     /// The zone that is preferred for leaders.
     pub leader_zone: Option<Zone>,
 }
 
 impl ClusterOptions {
-    /// The options as set.
+    /// Builds the cluster options from the server configuration.
     ///
     /// # Errors
-    /// [`NodeError::Setting`] if one is missing or wrong.
+    /// Returns [`NodeError::Setting`] if a setting is missing or invalid.
     pub fn of(
         data_dir: DataDir,
         config: &Config,
@@ -145,8 +151,8 @@ impl ClusterOptions {
         }
     }
 
-    /// The timing of this node's groups. All clients of a replicated server wait for its one leader,
-    /// so a successor is elected promptly.
+    /// Returns the timeouts for this node's Raft groups. A replicated server uses faster elections,
+    /// because all its clients depend on a single leader.
     pub(crate) fn raft_timing(&self) -> Timing {
         match self.mode {
             Mode::Replicated => self.timing.with_prompt_elections(),
@@ -155,8 +161,8 @@ impl ClusterOptions {
     }
 }
 
-/// The cluster version of this release. In builds for tests, `TEST_CLUSTER_VERSION` replaces it, so
-/// that one build can act as both releases of an upgrade.
+/// Returns the newest cluster version that this release supports. In test builds,
+/// `TEST_CLUSTER_VERSION` overrides it, so that one binary can act as both releases of an upgrade.
 fn newest_version() -> Result<ClusterVersion, NodeError> {
     #[cfg(feature = "simulation")]
     if let Ok(version) = std::env::var("TEST_CLUSTER_VERSION") {
@@ -184,10 +190,11 @@ impl Policy {
     }
 }
 
-/// The secret of a node with neither a file nor certificates; empty if clients are unrestricted.
+/// Returns the cluster secret for a node that has neither a secret file nor certificates:
+/// `masterauth`, or an empty secret if client access is unrestricted.
 fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
     let Some(protection) = config.client_protection() else { return Ok(Vec::new()) };
-    // In Redis Cluster, this password lets a node copy the data of another.
+    // Fall back on `masterauth`, the password that authorizes replication in Redis Cluster.
     let Some(password) = config.masterauth.reveal() else {
         let detail = format!(
             "`{protection}` restricts clients, but any process could join as a node and read all \
@@ -201,7 +208,7 @@ fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
     Ok(password.into())
 }
 
-/// Reads the secret of the cluster, or the secrets of a rotation.
+/// Reads the cluster secret file, which contains several secrets during a rotation.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 fn read_secret(path: &Path) -> Result<Secret, NodeError> {
     let wrong = |why: &dyn std::fmt::Display| NodeError::Setting {
@@ -217,14 +224,16 @@ fn read_secret(path: &Path) -> Result<Secret, NodeError> {
     Ok(secret)
 }
 
-/// The address where clients reach the server, as far as the settings name one.
+/// Derives the address to announce to clients from the `bind` and port settings. Returns `None` if
+/// only wildcard addresses are bound.
 fn announced(config: &Config) -> Option<Address> {
     let named = config.bind.iter().find(|bind| !bind.address.is_unspecified())?;
     let port = if config.port == 0 { config.tls_port } else { config.port };
     Address::new(&named.address.to_string(), port).ok()
 }
 
-/// The address where clients reach the Sentinel port, if there is one.
+/// Returns the address at which clients reach the Sentinel port, or `None` if that port is
+/// disabled.
 fn announced_sentinel(config: &Config, client: &Address) -> Option<Address> {
     if config.sentinel_port == 0 {
         return None;

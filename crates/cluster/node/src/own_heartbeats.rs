@@ -1,16 +1,18 @@
-//! The numbers of the heartbeats of this node, and the signal that sends one early.
+//! Assigns sequence numbers to this node's heartbeats, and lets other tasks trigger a heartbeat
+//! early.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// The heartbeats of this process.
+/// Shared state for the heartbeats that this process sends.
 pub(crate) struct Heartbeats {
-    /// A random number for this process: two processes may use copies of one directory.
+    /// A random id of this process, which distinguishes it from processes that run on a copy of its
+    /// data directory.
     pub run: u64,
-    /// The term of the meta group's replica here when it was opened.
+    /// The Raft term of the local meta group replica when it was opened at startup.
     pub meta_term_at_start: u64,
-    /// Sends a heartbeat at once.
+    /// Notified to send a heartbeat immediately.
     pub now: Notify,
     sent: AtomicU64,
 }

@@ -10,7 +10,7 @@ use crate::error::NodeError;
 use crate::knowledge::Knowledge;
 use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 
-/// Reaches the other nodes by their ids.
+/// A client for sending requests to other nodes, addressed by node id.
 pub(crate) struct Peers {
     node: Arc<Node>,
     knowledge: Arc<Knowledge>,
@@ -38,7 +38,8 @@ impl Peers {
         })
     }
 
-    /// What [`Host::measurements`](crate::Host::measurements) returns on another node.
+    /// Calls [`Host::measurements`](crate::Host::measurements) on another node and returns the
+    /// result.
     pub(crate) async fn measurements(
         &self,
         node: NodeId,
@@ -64,7 +65,8 @@ impl Peers {
             .await?)
     }
 
-    /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
+    /// Opens a bidirectional message stream to the [`Host`](crate::Host) of another node, and
+    /// returns the incoming side.
     pub(crate) async fn open_pipe(
         &self,
         node: NodeId,
@@ -81,7 +83,8 @@ impl Peers {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let unknown = aryavarth_topology::Error::UnknownNode { node };
         let noted = topology.node(node).map(|node| node.peer.to_string());
-        // A recovery also asks removed nodes.
+        // Fall back on the roster, because recovery also contacts nodes that were removed from the
+        // topology.
         Ok(noted.or_else(|| self.node.roster().address(node)).ok_or(unknown)?)
     }
 }

@@ -1,14 +1,17 @@
-//! Planted bugs: the simulation must find each of them. A normal build has none.
+//! Deliberately injected bugs, which verify that the simulation can detect them. They are compiled
+//! out of normal builds.
 
 aryavarth_base::planted_bugs! {
-    /// The node uses its own clock only.
+    /// Planted bug: a node trusts its own clock without comparing it with those of other nodes.
     clock_is_not_compared = ClockNotCompared;
-    /// Copies are moved and erased as if all others worked.
+    /// Planted bug: replicas are moved and deleted without checking that the remaining ones are
+    /// healthy.
     copies_are_not_counted = CopiesNotCounted;
-    /// A follower answers before it has applied what its leader has acknowledged.
+    /// Planted bug: a follower serves a read before it has applied the writes that its leader has
+    /// acknowledged.
     follower_does_not_wait = FollowerDoesNotWait;
-    /// A leader goes on answering while its shard is split.
+    /// Planted bug: a leader keeps serving requests while its shard is being split.
     split_is_not_barred = SplitNotBarred;
-    /// The node learns of splits from the topology alone.
+    /// Planted bug: a node does not notice a shard split until it appears in the topology.
     split_is_not_noticed = SplitNotNoticed;
 }

@@ -1,13 +1,14 @@
-//! Reserved keys, which belong to the server. They are stored among the keys of clients, so that
-//! they are replicated, recovered and sent in snapshots in the same way.
+//! Reserved keys, which hold the server's own metadata. They are stored alongside client keys, so
+//! that they are replicated, recovered and included in snapshots in the same way.
 //!
 //! ```text
 //!  \0aryavarth\0topology        in the meta group: the nodes, shards and replicas
 //!  \0aryavarth\0clock\0<shard>  in each shard: its time mark
 //! ```
 //!
-//! Each shard has two more, for [splits](aryavarth_replication::split), and those of its change stream.
-//! A replica has a bookmark and a horizon while it is copied.
+//! Each shard also has two keys for [splits](aryavarth_replication::split), as well as the keys of
+//! its change stream. While a replica is being copied, it additionally has a bookmark key and a
+//! horizon key.
 //!
 //! # Invariant
 //! - No client reads or writes a key that begins with [`PREFIX`].
@@ -23,20 +24,22 @@ use aryavarth_topology::{
 
 pub use aryavarth_topology::reserved::{PREFIX, TOPOLOGY, clock_key, is_reserved, keys_of};
 
-/// The setting of the topology with the id of the history that backups are written to.
+/// Name of the topology setting that holds the id of the current backup history.
 pub const BACKUP_HISTORY_SETTING: &str = "backup-history";
 
-/// The group that a key belongs to: by its slot, unless the key is reserved.
+/// Returns the Raft group that owns `key`. For client keys, this is determined by the hash slot.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::of(key)) }
 }
 
-/// The range of slots of a key. A reserved key counts to the first range of its group.
+/// Returns the slot range that contains `key`. A reserved key is assigned to the first range of its
+/// group.
 pub(crate) fn range_of(ranges: ShardCount, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { ranges.range_of(Slot::of(key)) }
 }
 
-/// As [`group_of`], before the node runs.
+/// Returns the Raft group that owns `key` according to `topology`. Used instead of [`group_of`]
+/// before the node has started.
 pub(crate) fn group_in(topology: &Topology, key: &[u8]) -> ShardId {
     if is_reserved(key) {
         group_of_reserved(key)
@@ -53,19 +56,19 @@ fn group_of_reserved(key: &[u8]) -> ShardId {
     number.and_then(|digits| digits.parse().ok()).map_or(META_GROUP, ShardId)
 }
 
-/// As [`group_of`], for the store of a node.
+/// Wraps [`group_of`] in the callback with which a node's store maps keys to Raft groups.
 pub fn owner(slots: Arc<Slots>) -> Owner {
     Arc::new(move |key| group_of(&slots, key))
 }
 
-/// Returns the view that the Raft groups have of a store, in which each key belongs to one group.
+/// Wraps `store` for use by the Raft groups, with each key assigned to exactly one group.
 pub(crate) fn store_of_groups(store: KvStore, slots: &Arc<Slots>) -> EngineStore {
     EngineStore::new(store, owner(Arc::clone(slots)))
         .with_sections(section_of, sections(Arc::clone(slots)))
 }
 
-/// The section of a key in the store: its slot, or one for the reserved keys of each group. A change
-/// for existing keys needs a new version of the engine's section indexes.
+/// Returns the store section of a key: its hash slot, or a per-group section for reserved keys.
+/// Changing the result for existing keys requires a new version of the engine's section indexes.
 pub(crate) fn section_of(key: &[u8]) -> u16 {
     if is_reserved(key) { reserved_section(group_of_reserved(key)) } else { Slot::of(key).number() }
 }
@@ -74,7 +77,7 @@ fn reserved_section(group: ShardId) -> u16 {
     Slot::COUNT.saturating_add(group.0)
 }
 
-/// The sections of each group.
+/// Returns a callback that lists the store sections that belong to a Raft group.
 pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
     Arc::new(move |shard, split_off| {
         let reserved = reserved_section(shard)..=reserved_section(shard);
@@ -83,10 +86,10 @@ pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
     })
 }
 
-/// Whether a shard has a change stream that consumers can continue.
+/// Returns whether a shard has a change stream that consumers can resume.
 ///
 /// # Errors
-/// If the store cannot be read.
+/// Fails if the store cannot be read.
 pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
     let Some(known) = store.estimated_keyspaces().into_iter().find(|it| it.name == CHANGES.name)
     else {
@@ -95,7 +98,8 @@ pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Re
     store.keyspace(CHANGES.name, known.kind)?.contains(changes_head(shard))
 }
 
-/// Whether each replica writes this key by itself, and can do without it.
+/// Returns whether `key` is local bookkeeping that each replica writes independently and can safely
+/// lose.
 pub(crate) fn is_local(key: &[u8]) -> bool {
     split::shard_of(key)
         .is_some_and(|shard| key == split::bookmark_key(shard) || key == split::horizon_key(shard))

@@ -1,5 +1,5 @@
-//! Where clients reach the Sentinel ports of the nodes. Heartbeats carry these addresses, and
-//! nothing stores them: a node that has been silent since this one started has none.
+//! Tracks the address of each node's Sentinel port. The addresses come from heartbeats and are not
+//! persisted, so none is known for a node that has been unreachable since this node started.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ impl SentinelAddresses {
         self.0.read().get(&node).cloned()
     }
 
-    /// Records what the heartbeat of a node says.
+    /// Records the Sentinel address from a node's heartbeat, or forgets it if the heartbeat
+    /// contains none.
     pub(crate) fn note(&self, node: NodeId, address: Option<&str>) {
         match address.and_then(|address| address.parse().ok()) {
             Some(address) => self.0.write().insert(node, address),
@@ -22,13 +23,15 @@ impl SentinelAddresses {
         };
     }
 
-    /// The addresses of the nodes of `topology`, for the answer to a heartbeat.
+    /// Returns the known Sentinel addresses of the nodes in `topology`, for inclusion in a
+    /// heartbeat response.
     pub(crate) fn report(&self, topology: Option<&Topology>) -> Vec<(u64, String)> {
         let nodes = topology.into_iter().flat_map(Topology::nodes);
         nodes.filter_map(|node| Some((node.id.0, self.of(node.id)?.to_string()))).collect()
     }
 
-    /// Records the report of another node. It removes nothing: that node may have just started.
+    /// Merges the Sentinel addresses reported by another node. Addresses missing from the report
+    /// are kept, because that node may have only just started.
     pub(crate) fn adopt(&self, report: &[(u64, String)]) {
         report.iter().for_each(|(node, address)| self.note(NodeId(*node), Some(address)));
     }

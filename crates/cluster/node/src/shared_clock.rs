@@ -1,4 +1,5 @@
-//! The shared clock of all nodes, by which keys expire. A minority of wrong clocks changes nothing.
+//! The cluster-wide clock that determines when keys expire. It is unaffected if a minority of hosts
+//! have the wrong time.
 //!
 //! ```text
 //!  node starts ──▶ does another node know the time? ── yes ─▶ uses it
@@ -10,17 +11,18 @@
 //!                  nothing expires, and no shard is led, until they do
 //! ```
 //!
-//! From then on the clock follows the monotonic clock of the host, and corrects its drift by the
-//! other nodes. The wall clock of a host matters only for times of day (`EXPIREAT`), for which the
-//! wall clocks of a majority count.
+//! Once set, the shared clock advances with the host's monotonic clock and corrects its drift
+//! against the other nodes. Wall clocks then only matter for absolute timestamps, as in `EXPIREAT`,
+//! which are interpreted according to the wall clocks of a majority.
 //!
-//! A node with a wrong wall clock is not fit to lead: its monitoring and certificates fail too, and
-//! its clock could be needed after a restart of all nodes.
+//! A node with a wrong wall clock is considered unfit to lead. Its monitoring and certificate
+//! checks are affected too, and its clock could be needed after a restart of the whole cluster.
 //!
-//! Nodes compare their clocks by the responses to their heartbeats. The other clock was read at some
-//! moment of the round trip, so a response gives a range for its offset. Only the smallest offset in
-//! that range is proven, and only that is corrected. A heartbeat itself may be late by any time, so
-//! it is no evidence of the shared clock.
+//! Nodes compare clocks using the responses to their heartbeats. The remote clock was read at some
+//! unknown point during the round trip, so a response only gives a range for its offset. The clock
+//! is corrected by the smallest offset in that range, which is all that is certain. For example, a
+//! reading that appears 700 ms behind after a 600 ms round trip proves an offset of only 100 ms. An
+//! incoming heartbeat can be delayed arbitrarily, so it is never used to adjust the shared clock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,32 +37,34 @@ use tokio::time::Instant;
 
 use crate::planted;
 
-/// Readings of another clock are ignored after this time.
+/// Age after which a reading of another node's clock is ignored.
 const STALE: Timeout = Timeout::from_secs(4);
-/// Responses that took longer set a clock only if there are no better ones for [`PRECISE_WITHIN`].
+/// Maximum round-trip time for a precise clock reading. Slower responses are only used to set the
+/// clock if no better ones arrive within [`PRECISE_WITHIN`].
 const PRECISE: Duration = Duration::from_millis(400);
 const PRECISE_WITHIN: Timeout = Timeout::from_secs(1);
-/// Drift in milliseconds that is not corrected.
+/// Clock drift that is tolerated without correction, in milliseconds.
 const DRIFT: u64 = 50;
-/// How long a leader waits for the clocks of a majority before it uses those that it has.
+/// How long a leader waits for a majority of clocks to agree before it falls back to the readings
+/// that it has.
 const TIMEOUT: Timeout = Timeout::from_secs(3);
 
-/// The clocks of a node.
+/// A reading of a node's shared clock and its offset from the wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClockReading {
-    /// The shared clock as this node has it, in milliseconds since 1970.
+    /// The node's view of the shared clock, in milliseconds since the Unix epoch.
     pub time: u64,
     /// Milliseconds by which `time` is ahead of the wall clock of the host.
     pub deviation: i64,
-    /// Whether `time` is known, and not only guessed from the wall clock.
+    /// Whether `time` has been agreed with the cluster, rather than guessed from the wall clock.
     pub is_set: bool,
     /// Milliseconds by which `time` is ahead of the wall clocks of the majority, if known.
     pub majority_deviation: Option<i64>,
 }
 
 impl ClockReading {
-    /// Milliseconds by which the wall clock is ahead of the majority's, if known.
+    /// Returns how many milliseconds the node's wall clock is ahead of the majority's, if known.
     pub fn wall_error(&self) -> Option<i64> {
         self.majority_deviation.map(|majority| majority - self.deviation)
     }
@@ -79,8 +83,9 @@ struct Seen {
 }
 
 impl Seen {
-    /// Milliseconds by which the shared clock is ahead of that node's wall clock, if known. A node
-    /// whose clock is not set yet counts too, as this node may answer before the others have the time.
+    /// Returns how many milliseconds the shared clock is ahead of the remote node's wall clock, if
+    /// known. Nodes whose clock is not set yet are included, because this node may serve requests
+    /// before the others know the time.
     fn deviation(&self) -> Option<i64> {
         if self.reading.is_set {
             return Some(self.reading.deviation);
@@ -95,10 +100,11 @@ fn deviations<'a>(others: impl Iterator<Item = &'a Seen>, own: i64) -> Vec<i64> 
     others.filter_map(Seen::deviation).chain([own]).collect()
 }
 
-/// How another shared clock differs from this one, by a response.
+/// The offset of another node's shared clock from this node's, as measured from one response.
 #[derive(Clone, Copy, Debug)]
 struct Measured {
-    /// The other clock is ahead by at least so many milliseconds, and by at most `round_trip` more.
+    /// Lower bound for how far the remote clock is ahead, in milliseconds. The true offset is at
+    /// most `round_trip` greater.
     least_ahead: i64,
     round_trip: Duration,
     is_set: bool,
@@ -106,21 +112,23 @@ struct Measured {
 }
 
 impl Measured {
-    /// Milliseconds by which the other clock is proven to be ahead; negative if it is behind.
+    /// Returns how many milliseconds the remote clock is certainly ahead, or a negative value if it
+    /// is certainly behind.
     fn ahead(&self) -> i64 {
         0.clamp(self.least_ahead, self.least_ahead + self.round_trip.as_millis() as i64)
     }
 }
 
-/// Whether a shard waits for the clock.
+/// Whether any shard is waiting for the shared clock to be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Demand {
-    /// This node leads a shard, and cannot answer before the clock is set.
+    /// This node leads a shard and cannot serve it until the clock is set.
     Waiting,
     None,
 }
 
-/// The clock of this node, and the readings of the others.
+/// This node's view of the cluster-wide expiry clock, together with the latest readings from other
+/// nodes.
 #[derive(Debug)]
 pub struct SharedClock {
     store: KvStore,
@@ -129,7 +137,7 @@ pub struct SharedClock {
     majority_deviation: Mutex<Option<i64>>,
     /// Whether the wall clock of this host was wrong at the last comparison.
     is_wrong: AtomicBool,
-    /// Since when a shard has waited for the clock.
+    /// The time at which a shard started waiting for the clock to be set.
     waiting: Mutex<Option<Instant>>,
     /// Held during a comparison, so that no correction is made twice.
     comparing: Mutex<()>,
@@ -141,7 +149,7 @@ pub struct SharedClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compared {
     Steady,
-    /// The clock was wrong, and was set again. This node must take over its shards again.
+    /// The clock was wrong and has been reset, so this node must take over its shards again.
     Reset,
 }
 
@@ -167,23 +175,24 @@ impl SharedClock {
         self.others.lock()
     }
 
-    /// Whether the time is known.
+    /// Returns whether the shared clock has been set.
     pub fn is_set(&self) -> bool {
         self.clock().is_set()
     }
 
-    /// Whether the time is still unknown, a while after the start.
+    /// Returns whether the clock is still not set although the startup grace period has passed.
     pub fn is_overdue(&self) -> bool {
         !self.is_set() && self.started.elapsed() >= self.timing.of(PRECISE_WITHIN)
     }
 
-    /// Milliseconds by which the clock is ahead of the wall clock. Measured twice, as a thread that is
-    /// descheduled between the two clocks measures too little.
+    /// Returns how many milliseconds the shared clock is ahead of the wall clock. It measures
+    /// twice, because the result is too small if the thread is descheduled between reading the two
+    /// clocks.
     fn deviation(&self) -> i64 {
         self.clock().deviation().max(self.clock().deviation())
     }
 
-    /// The time in milliseconds.
+    /// Returns the current value of the shared clock, in milliseconds.
     fn running(&self) -> u64 {
         self.clock().running().0
     }
@@ -201,7 +210,7 @@ impl SharedClock {
         *self.majority_deviation.lock()
     }
 
-    /// Milliseconds by which the wall clock of this host is ahead of the majority's, if known.
+    /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
     pub fn wall_error(&self) -> Option<i64> {
         self.reading().wall_error()
     }
@@ -217,7 +226,8 @@ impl SharedClock {
     pub fn note_answer(&self, node: NodeId, reading: ClockReading, asked: Instant) {
         let mut others = self.others();
         let least_ahead = reading.time as i64 - self.running() as i64;
-        // After the clock was read, so that a delay of this thread only widens the range.
+        // Take this timestamp after reading the clock, so that a scheduling delay can only widen
+        // the range.
         let at = Instant::now();
         let measured = Measured { least_ahead, round_trip: at - asked, is_set: reading.is_set, at };
         others.insert(node, Seen { reading, at, measured: Some(measured) });
@@ -269,12 +279,13 @@ impl SharedClock {
         };
         let correction = match majority_time(&reported, reported.len()) {
             Some(correction) => Some(correction),
-            // They disagree. The earliest clock does the least harm.
+            // The other nodes disagree, so use the earliest clock, which does the least harm.
             None if !reported.is_empty() => reported.iter().min().copied(),
             None => majority_time(&guessed, members)
                 .or_else(|| majority_time(&self.wall_clock_offsets(), members))
                 .or_else(|| {
-                    // Enough nodes answer to lead a shard, but not enough to agree on the time.
+                    // Enough nodes are responding to elect a shard leader, but not enough to agree
+                    // on the time.
                     let has_timed_out = waited > self.timing.of(TIMEOUT);
                     has_timed_out.then(|| guessed.iter().min().copied()).flatten()
                 }),
@@ -303,7 +314,7 @@ impl SharedClock {
         deviations.into_iter().map(|deviation| -deviation).collect()
     }
 
-    /// Corrects the clock, if a majority of the set clocks agrees.
+    /// Corrects the clock if a majority of the nodes whose clocks are set agree on the time.
     fn follow(&self, measured: &[Measured]) -> Compared {
         let set = measured.iter().filter(|it| it.is_set);
         let readings: Vec<i64> = set.map(Measured::ahead).chain([0]).collect();
@@ -332,17 +343,20 @@ impl SharedClock {
         }
     }
 
-    /// Determines the time of day by the wall clocks of the majority, and the error of this host's.
+    /// Determines the wall-clock time according to the majority, and how far this host's wall clock
+    /// is off.
     fn compare_wall_clocks(&self, members: usize) {
         let own = self.deviation();
         let seen: Vec<Seen> = self.others().values().copied().collect();
         let deviations = deviations(seen.iter(), own);
-        // Only the voters of the meta group have readings of all nodes. The others use theirs.
+        // Only voters of the meta group have readings from all nodes, so the other nodes fall back
+        // on the voters' results.
         let reported: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
         let agreed = majority_time(&deviations, members)
             .or_else(|| majority_time(&reported, reported.len()));
         let Some(agreed) = agreed else {
-            // The clock may just have been moved, and the next command converts times of day.
+            // Update the deviation even without agreement, because the clock may just have been
+            // adjusted and the next command needs it to convert absolute timestamps.
             self.clock().set_agreed_deviation(self.majority_deviation().unwrap_or(own));
             return;
         };
@@ -365,7 +379,7 @@ fn is_wrong(error: i64) -> bool {
     error.unsigned_abs() > CLOCK_TOLERANCE
 }
 
-/// The offset of a clock in milliseconds, formatted for people.
+/// A clock offset in milliseconds that displays in human-readable form.
 pub struct Offset(pub i64);
 
 impl std::fmt::Display for Offset {
@@ -386,7 +400,7 @@ mod tests {
 
     const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    /// A clock that has waited for long, and is not set yet.
+    /// Returns a clock that is still not set long after startup.
     fn overdue_clock() -> SharedClock {
         let options = Options::tiny().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/node", options.timekeeper(Timekeeper::Cluster)).unwrap();
@@ -405,7 +419,7 @@ mod tests {
     async fn late_heartbeats_and_responses_move_no_clock() {
         for late in [40, 700, 1_500, 9_000] {
             let clock = overdue_clock();
-            // Before and after it is set.
+            // Run once before the clock is set and once afterwards.
             for _ in 0..2 {
                 MEMBERS[1..].iter().for_each(|it| clock.note_heartbeat(*it, behind(&clock, late)));
                 clock.compare(&MEMBERS, Demand::Waiting);
@@ -432,7 +446,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_of_a_running_node_does_not_complete_a_majority_of_wall_clocks() {
-        // Two of five nodes have restarted. A third has the time, but has not responded yet.
+        // Two of five nodes have restarted. A third knows the shared time but has not responded
+        // yet.
         let clock = overdue_clock();
         let members = [1, 2, 3, 4, 5].map(NodeId);
         clock.note_answer(members[1], clock.reading(), ago(0));
@@ -448,14 +463,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn times_of_day_are_right_as_soon_as_the_clock_is_set() {
-        // The other node started while its wall clock was 9 s behind. Too few have the time yet.
+        // The other node started while its wall clock was 9 s behind, and too few nodes know the
+        // shared time to form a majority.
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, ..behind(&clock, 9_000) };
         clock.note_answer(MEMBERS[1], reading, ago(0));
         clock.compare(&[1, 2, 3, 4, 5].map(NodeId), Demand::Waiting);
         assert_eq!(clock.clock().time_of_day_deviation(), -9_000);
 
-        // The wall clock of this host is an hour ahead, and no other node has the time yet.
+        // This host's wall clock is an hour ahead, and no other node knows the shared time yet.
         let clock = overdue_clock();
         let reading = ClockReading { is_set: false, ..behind(&clock, 3_600_000) };
         MEMBERS[1..].iter().for_each(|it| clock.note_answer(*it, reading, ago(0)));

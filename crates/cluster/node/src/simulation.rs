@@ -1,4 +1,4 @@
-//! What a node on a simulated host uses instead of the operating system.
+//! Hooks that replace the operating system when a node runs on a simulated host.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use aryavarth_topology::NodeId;
 
 use crate::error::NodeError;
 
-/// Observes what the groups of a node do to their logs.
+/// Lets a simulation observe the log operations of a node's Raft groups.
 pub trait Watcher: fmt::Debug + Send + Sync {
-    /// Wraps the store of a node that starts.
+    /// Wraps the store of a starting node, so that its operations can be observed.
     ///
     /// # Errors
-    /// Why the node must not start.
+    /// Returns the reason if the node must not start.
     fn watch(&self, node: NodeId, store: &EngineStore) -> Result<Arc<dyn NodeStore>, String>;
 }
 
@@ -26,7 +26,7 @@ pub struct Simulated {
 }
 
 impl Simulated {
-    /// As [`Node::start`].
+    /// Starts a node like [`Node::start`], but on the simulated network and with an observed store.
     pub(crate) async fn start(
         &self,
         config: NodeConfig,

@@ -1,4 +1,4 @@
-//! Starts tasks: on the threads of the node, or on its host in a simulation.
+//! Spawns tasks on the node's runtime, or on its simulated host during a simulation.
 
 use std::future::Future;
 
@@ -19,7 +19,7 @@ where
     threads.spawn(task)
 }
 
-/// Starts a task on the same threads as the current one.
+/// Spawns a task on the current runtime.
 pub(crate) fn spawn<T>(task: T) -> JoinHandle<T::Output>
 where
     T: Future + Send + 'static,
@@ -28,10 +28,10 @@ where
     begin(&Handle::current(), task)
 }
 
-/// Runs blocking work, such as disk access, on a thread of its own.
+/// Runs blocking work, such as disk access, on a separate thread.
 ///
 /// # Errors
-/// [`NodeError::System`] if it panicked.
+/// Returns [`NodeError::System`] if the work panics.
 pub(crate) async fn blocking<T: Send + 'static>(
     operation: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -40,10 +40,10 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(|error| NodeError::System { operation, detail: error.to_string() })
 }
 
-/// Waits until all tasks have ended.
+/// Waits for all `tasks` to finish, discarding their results.
 pub(crate) async fn all<T>(tasks: Vec<JoinHandle<T>>) {
     for task in tasks {
-        // A panic has been logged.
+        // If the task panicked, the panic has already been logged.
         let _ = task.await;
     }
 }

@@ -2,10 +2,10 @@
 
 use aryavarth_replication::Timeout;
 
-/// Timeout of a request that the other node can answer at once.
+/// Timeout for a request that the receiving node can answer immediately.
 pub(crate) const PROMPT_TIMEOUT: Timeout = Timeout::from_secs(1);
 
-/// Timeout of a request for which the other node waits for a majority.
+/// Timeout for a request that requires the receiving node to wait for a quorum.
 pub(crate) const MAJORITY_TIMEOUT: Timeout = Timeout::from_secs(20);
 
 /// A node that sent no heartbeat for this long counts as unreachable.

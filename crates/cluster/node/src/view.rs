@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, as clients need it. Reading it never waits.
+//! Publishes snapshots of the cluster state for serving clients, which can be read without waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,22 +14,23 @@ use crate::status::Summary;
 /// The cluster as this node sees it.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
-    /// This node; `None` before it belongs to a cluster.
+    /// The id of this node, or `None` if it does not belong to a cluster yet.
     pub myself: Option<NodeId>,
-    /// `None` before this node knows it.
+    /// The latest cluster topology, or `None` if this node has not received one yet.
     pub topology: Option<Arc<Topology>>,
-    /// The leader of each group, as far as known.
+    /// The last known leader of each Raft group.
     pub leaders: BTreeMap<ShardId, NodeId>,
-    /// Which nodes answer. A node that is not listed counts as reachable.
+    /// The reachability of each node. A node that is not listed counts as reachable.
     pub nodes: BTreeMap<NodeId, Reachability>,
     /// Shards that are down.
     pub outages: BTreeMap<ShardId, Outage>,
-    /// The state of the cluster.
+    /// A summary of the overall state of the cluster.
     pub summary: Summary,
 }
 
 impl ClusterView {
-    /// As clients of Redis Cluster see it; `None` before it is known.
+    /// Returns the view that is presented to Redis Cluster clients, or `None` if the topology is
+    /// not known yet.
     pub fn for_clients(&self) -> Option<RedisView<'_>> {
         Some(RedisView {
             topology: self.topology.as_deref()?,
@@ -42,7 +43,7 @@ impl ClusterView {
 }
 
 impl ClusterView {
-    /// Whether enough voters of a shard are reachable to elect a leader, as far as known.
+    /// Returns whether enough of a shard's voters appear to be reachable to elect a leader.
     pub fn may_be_led(&self, shard: ShardId) -> bool {
         let group = self.topology.as_deref().and_then(|topology| topology.replicas(shard));
         let Some(voters) = group.map(|group| &group.voters) else { return true };
@@ -66,7 +67,7 @@ pub struct Views {
     newest: RwLock<Arc<ClusterView>>,
     pub sentinels: SentinelAddresses,
     route_changes: Arc<Signal>,
-    /// Held from the check of a view until the wait, so that no wake-up is lost.
+    /// Held between checking the view and waiting on `published`, so that no wakeup is lost.
     checking: Mutex<()>,
     published: Condvar,
 }
@@ -91,7 +92,8 @@ impl Views {
         self.published.notify_all();
     }
 
-    /// Blocks the thread until the newest view is as wanted. Returns false after `timeout`.
+    /// Blocks until the latest view satisfies `is_wanted`. Returns false if `timeout` elapses
+    /// first.
     pub fn await_view(&self, timeout: Duration, is_wanted: impl Fn(&ClusterView) -> bool) -> bool {
         let mut checking = self.checking.lock();
         self.published.wait_while_for(&mut checking, |_| !is_wanted(&self.newest()), timeout);

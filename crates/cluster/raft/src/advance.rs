@@ -1,9 +1,11 @@
-//! Turns the decisions of raft-rs into writes and requests. Each input to raft-rs ends here.
+//! Turns the decisions of raft-rs into writes and requests. This step runs after every input to
+//! raft-rs.
 //!
 //! # Invariants
-//! Those of the [log](crate::log), and these, are asserted before a write is passed on.
-//! - The term never falls, and a node votes for at most one candidate in a term.
-//! - No entry has a later term than the node, and a leader removes no entry.
+//! The following invariants and those of the [log](crate::log) are asserted before a write is
+//! handed to the caller.
+//! - The term never decreases, and a node votes for at most one candidate per term.
+//! - No entry has a higher term than the node's current term, and a leader never truncates its log.
 
 use std::mem;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ impl<D: Clone> Raft<D> {
         self.advance_with(Vec::new());
     }
 
-    /// `offered` are the entries of the last input, which raft-rs has seen without their data.
+    /// Processes all pending output of raft-rs. `offered` holds the complete entries of the most
+    /// recent input, because raft-rs only sees entries without their payloads.
     pub(crate) fn advance_with(&mut self, mut offered: Vec<Entry<D>>) {
         loop {
             self.save_vote();
@@ -45,7 +48,8 @@ impl<D: Clone> Raft<D> {
     fn save_vote(&mut self) {
         let old = self.vote;
         let new = self.library.vote();
-        // raft-rs forgets a silent leader. The disk keeps it, for the promise after a restart.
+        // raft-rs forgets a leader that has gone silent. Keep that leader in the stored vote, so
+        // that the lease promised to it is still honored after a restart.
         if new == old || (new.term == old.term && matches!(old.choice, Choice::Leader(_))) {
             return;
         }
@@ -97,7 +101,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Appends at least one entry, in place of any entries from its index on.
+    /// Appends a non-empty list of entries, replacing any existing entries at or after the first
+    /// one's index.
     pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
         let log = self.library.log_mut();
         let first = entries[0].id;
@@ -119,9 +124,11 @@ impl<D: Clone> Raft<D> {
         self.outputs.write(Write::Append(entries));
     }
 
-    /// The next commit position, at most one configuration ahead.
+    /// Returns the entry up to which to commit next, advancing by at most one configuration at a
+    /// time.
     fn next_commit(&mut self) -> Option<EntryId> {
-        // A node that is two configurations behind its log could be elected by former voters.
+        // If the active configuration lagged two changes behind the log, this node could be elected
+        // by former voters.
         if !planted!(ConfigurationsLag) {
             self.library.learn_commit(self.log().proven_committed());
         }
@@ -136,7 +143,8 @@ impl<D: Clone> Raft<D> {
         if !changes_members {
             return;
         }
-        // Saves the commit position. After a restart, this node must not wait for former voters.
+        // Writing the vote also persists the commit position, so that this node does not wait for
+        // former voters after a restart.
         if !planted!(CommitForgotten) {
             self.outputs.write(Write::Vote(self.vote, self.timer.leader_lease));
             self.outputs.config_commit = self.outputs.written;

@@ -1,11 +1,11 @@
-//! Entries and snapshots on their way to followers, and the answers.
+//! Replicates entries and snapshots to followers and processes their responses.
 //!
 //! ```text
 //!  raft-rs: what is next ─▶ Delivery ─▶ the caller reads entries ─▶ request ─▶ answer ─▶ raft-rs
 //! ```
 //!
-//! raft-rs would repeat a probe after each heartbeat. An entry can have a gigabyte, so here a request
-//! is repeated only after it has failed.
+//! On its own, raft-rs would resend a probe after every heartbeat. Because an entry can be as large
+//! as a gigabyte, this module resends a request only after it has failed.
 
 use std::ops::Range;
 
@@ -18,16 +18,16 @@ use crate::log::after;
 use crate::protocol::{Body, Entry, Outgoing, Output, Response, Subject, Ticket};
 use crate::raft::Raft;
 
-/// Maximum number of requests with entries in flight to one follower.
+/// Maximum number of append requests in flight to one follower.
 const WINDOW: usize = 16;
 
-/// What a follower needs next.
+/// The data that the leader should send to a follower next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Read some entries from the start of this range, which may be empty, and call
-    /// [`Raft::send_entries`].
+    /// The follower needs log entries. The caller reads a prefix of `indexes`, which may be an
+    /// empty range, and calls [`Raft::send_entries`].
     Entries { to: NodeId, term: Term, indexes: Range<EntryIndex> },
-    /// Call [`Raft::send_snapshot`].
+    /// The follower needs a snapshot, so the caller should call [`Raft::send_snapshot`].
     Snapshot { to: NodeId },
 }
 
@@ -40,7 +40,8 @@ impl<D: Clone> Raft<D> {
         self.leading.as_mut()?.followers.get_mut(&node)
     }
 
-    /// On the leader: keeps one follower for each other member.
+    /// Updates the leader's follower table so that it contains exactly the other members of the
+    /// group.
     pub(crate) fn update_followers(&mut self) {
         let Some(leader) = &mut self.leading else { return };
         let members = self.library.log().members().addresses();
@@ -51,7 +52,7 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Forgets what a follower has acknowledged, because its replica may be a new one.
+    /// Resets a follower's replication progress, because its replica may have been recreated.
     pub(crate) fn forget_follower(&mut self, node: NodeId) {
         let unknown = Follower::new(self.outputs.next_request, self.now);
         if let Some(follower) = self.follower_mut(node) {
@@ -60,7 +61,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// What the followers need next. The entries exist once the writes so far are performed.
+    /// Returns what should be sent to each follower next. The entries can be read once the caller
+    /// has performed all writes issued so far.
     pub fn deliveries(&self) -> impl Iterator<Item = Delivery> {
         let followers = self.leading.iter().flat_map(|leader| leader.followers.keys());
         followers.filter_map(|to| self.delivery(*to))
@@ -81,14 +83,15 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Whether a follower still needs the entries from the start of this delivery.
+    /// Returns whether the follower still needs the entries at the start of `delivery`.
     pub fn is_due(&self, delivery: &Delivery) -> bool {
         let Delivery::Entries { to, term, indexes } = delivery else { return false };
         let Some(Delivery::Entries { indexes: due, .. }) = self.delivery(*to) else { return false };
         (*term, indexes.start, indexes.is_empty()) == (self.vote.term, due.start, due.is_empty())
     }
 
-    /// The request with the first entries of a delivery. `None` if it is no longer due.
+    /// Builds the append request for the first entries of `delivery`. Returns `None` if the
+    /// follower no longer needs them.
     pub fn send_entries(
         &mut self,
         delivery: &Delivery,
@@ -108,8 +111,8 @@ impl<D: Clone> Raft<D> {
         Some(Outgoing { ticket, request: self.request(term, body) })
     }
 
-    /// Begins to send the applied state to a follower, which answers with [`Response::Installed`].
-    /// `None` if it needs no snapshot any more.
+    /// Starts sending a snapshot of the applied state to a follower, which responds with
+    /// [`Response::Installed`]. Returns `None` if the follower no longer needs a snapshot.
     pub fn send_snapshot(&mut self, to: NodeId) -> Option<Ticket> {
         self.delivery(to).filter(|due| *due == Delivery::Snapshot { to })?;
         let ticket = self.outputs.ticket(to, self.vote.term, Subject::Snapshot, self.now);
@@ -120,18 +123,19 @@ impl<D: Clone> Raft<D> {
         Some(ticket)
     }
 
-    /// Whether a snapshot that is being sent is still needed.
+    /// Returns whether the in-flight snapshot identified by `ticket` is still needed.
     pub fn awaits_snapshot(&self, ticket: Ticket) -> bool {
         self.follower(ticket.to).is_some_and(|it| it.snapshot == Some(ticket.number))
     }
 
-    /// Sends nothing but heartbeats to a follower for a while, because its entries cannot be read.
+    /// Briefly pauses replication to a follower, for example because the entries it needs cannot be
+    /// read. Heartbeats are still sent.
     pub fn pause(&mut self, node: NodeId) {
         let until = self.now + self.timeouts.election.start;
         self.follower_mut(node).into_iter().for_each(|follower| follower.paused_until = until);
     }
 
-    /// On the leader: processes the answer of a follower.
+    /// Processes a follower's response to a request from this leader.
     pub(crate) fn note_answer(&mut self, ticket: Ticket, answer: Response) {
         let to = ticket.to;
         let now = self.now;
@@ -161,7 +165,8 @@ impl<D: Clone> Raft<D> {
                 follower.note_contact(ticket, now);
                 follower.note_arrival(ticket);
             }
-            // The follower lacks an entry that it had acknowledged. It is sent what it needs.
+            // The follower has lost an entry that it previously acknowledged. Reset its progress so
+            // that the missing entries are sent again.
             (_, Response::Mismatch { .. }) => {
                 if let Some(entry) = follower.matched {
                     self.outputs.push(Output::Lost { follower: to, entry });

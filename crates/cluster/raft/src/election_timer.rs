@@ -1,12 +1,13 @@
-//! When a node campaigns, and the promise on which the lease of a leader relies.
+//! Decides when a node starts an election, and tracks the promise on which leader leases rely.
 //!
 //! ```text
 //!  last request of the leader     promise ends                    pre-vote, vote, new leader
 //!     ├──────────── `lease` ───────────┤── `election`, or the turn ──┤── two syncs ──┤
 //! ```
 //!
-//! A follower that answers a leader promises to vote for no other node during one lease. So while a
-//! majority keeps that promise, the leader may answer reads alone.
+//! By responding to a leader, a follower *promises* not to vote for any other node for one lease
+//! period. No other leader can be elected while a majority is bound by that promise, so the leader
+//! can serve reads without contacting its followers.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,22 +17,24 @@ use aryavarth_topology::NodeId;
 use crate::membership::Membership;
 use crate::protocol::Time;
 
-/// How many times longer the election timeout can become.
+/// Maximum factor by which the election timeout grows after repeated failed elections.
 const MAX_BACKOFF: u32 = 8;
 
 #[derive(Clone, Debug)]
 pub struct Timeouts {
-    /// How long a follower votes for no other node after a request of its leader.
+    /// How long a follower refuses to vote for another node after receiving a request from its
+    /// leader.
     pub lease: Duration,
-    /// After the lease, a voter waits for a random time in this range before it campaigns.
+    /// Range of the random delay between the expiry of the lease and a voter starting an election.
     pub election: Range<Duration>,
-    /// If set, voters campaign in the order of their ids instead, this far apart.
+    /// If set, replaces the random election delay: voters campaign in order of their ids, separated
+    /// by this interval.
     pub turn: Option<Duration>,
 }
 
 impl Timeouts {
-    /// The lease as the leader counts it: shorter, because the rates of clocks may differ by a
-    /// tenth.
+    /// Returns the lease duration that the leader may rely on. It is 10% shorter than the
+    /// followers' lease to allow for clock drift.
     pub fn trusted_lease(&self) -> Duration {
         self.lease * 9 / 10
     }
@@ -40,15 +43,19 @@ impl Timeouts {
 pub(crate) struct ElectionTimer {
     node: NodeId,
     timeouts: Timeouts,
-    /// The lease of the last leader. A promise lasts at least as long.
+    /// The lease duration of the most recent leader. This node's promise not to vote lasts at least
+    /// this long.
     pub leader_lease: Duration,
-    /// To which leader, and until when.
+    /// The leader that this node has promised to support, and the time at which the promise
+    /// expires.
     promise: Option<(NodeId, Time)>,
-    /// Until then, a promise from before the start may still bind this node to an unknown leader.
+    /// The time until which a lease granted to an unknown leader before startup may still be in
+    /// effect.
     bound_until: Time,
     pub campaign_at: Time,
-    /// The terms that this node has begun since it last knew a leader. Each lengthens the timeout, so
-    /// that an election ends even if votes take longer than one timeout.
+    /// Number of terms that this node has started since it last knew a leader. Each attempt
+    /// lengthens the election timeout, so that an election completes even if voting takes longer
+    /// than the base timeout.
     pub attempts: u32,
     random: fastrand::Rng,
 }
@@ -74,7 +81,7 @@ impl ElectionTimer {
         }
     }
 
-    /// Promises `leader` to vote for no other node during one lease.
+    /// Records a promise to `leader` not to vote for any other node for one lease period.
     pub fn promise(&mut self, leader: NodeId, members: &Membership, now: Time) {
         let until = now + self.lease();
         (self.promise, self.attempts) = (Some((leader, until)), 0);
@@ -86,7 +93,8 @@ impl ElectionTimer {
         self.campaign_at = until + in_turn.unwrap_or_else(|| self.timeout());
     }
 
-    /// Assumes a promise to an unknown leader. Returns its end.
+    /// Assumes that this node has just granted a lease to an unknown leader, and returns the time
+    /// at which that lease expires.
     pub fn bind(&mut self, now: Time) -> Time {
         self.bound_until = now + self.lease();
         self.bound_until
@@ -100,12 +108,12 @@ impl ElectionTimer {
         self.timeouts.lease.max(self.leader_lease)
     }
 
-    /// Whether a leader was known, and has been silent for three leases.
+    /// Returns whether a previously known leader has been silent for three lease periods.
     pub fn misses_leader(&self, now: Time) -> bool {
         self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease())
     }
 
-    /// Whether the promise was renewed at this time, or later.
+    /// Returns whether the lease promised to the leader was renewed at or after `time`.
     pub fn has_promised_at(&self, time: Time) -> bool {
         self.promise.is_some_and(|(_, until)| until >= time + self.lease())
     }
@@ -114,13 +122,14 @@ impl ElectionTimer {
         self.promise.filter(|(_, until)| now < *until).map(|(leader, _)| leader)
     }
 
-    /// This node has become a candidate: its promise is over, or the leader has ended its lease.
+    /// Resets the timer when this node becomes a candidate. At that point, the previous leader's
+    /// lease has either expired or been given up.
     pub fn begin_term(&mut self, now: Time) {
         (self.promise, self.attempts) = (None, self.attempts.saturating_add(1));
         self.campaign_at = now + self.timeout();
     }
 
-    /// Makes the node wait for at least one election timeout after `start`.
+    /// Delays this node's next campaign until at least one election timeout after `start`.
     pub fn postpone(&mut self, start: Time) {
         self.campaign_at = self.campaign_at.max(start + self.timeout());
     }

@@ -1,5 +1,5 @@
-//! What a leader knows of a follower beyond what raft-rs knows: when it has answered, and what is in
-//! flight to it.
+//! Per-follower state that the leader tracks in addition to raft-rs: response times and in-flight
+//! requests.
 
 use std::time::Duration;
 
@@ -9,30 +9,34 @@ use crate::protocol::{RequestNumber, Ticket, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
-    /// Answers to earlier requests are ignored: they are from another term or a removed replica.
+    /// The first request whose response is accepted. Earlier requests belong to another term or to
+    /// a replica that has been removed.
     pub since: RequestNumber,
     added_at: Time,
-    /// The last entry that it has acknowledged. Its term stays known here after a purge.
+    /// The last entry that the follower has acknowledged. The full id is kept so that its term is
+    /// still known after the log is purged.
     pub matched: Option<EntryId>,
-    /// The newest request that it has answered.
+    /// The most recent request to which the follower has responded.
     pub answered: Option<RequestNumber>,
-    /// When that request was sent. Its promise began no earlier.
+    /// The send time of the most recent acknowledged request, which is a lower bound for the start
+    /// of the lease that the follower granted.
     pub promised_at: Option<Time>,
-    /// When its last answer arrived.
+    /// The time at which the follower's last response arrived.
     pub seen_at: Option<Time>,
-    /// How long its last answer to a heartbeat took.
+    /// Round-trip time of the last heartbeat that the follower acknowledged.
     pub round_trip: Duration,
-    /// The newest commit position that was sent to it.
+    /// The most recent commit position sent to the follower.
     pub commit_sent: Option<EntryId>,
-    /// The newest commit position that it has acknowledged.
+    /// The highest commit position that the follower has acknowledged.
     pub commit_known: Option<EntryId>,
-    /// Requests with entries that have no answer yet.
+    /// Append requests that are still waiting for a response.
     pub in_flight: Vec<RequestNumber>,
-    /// The request that sends it a snapshot.
+    /// The in-flight snapshot request to the follower, if any.
     pub snapshot: Option<RequestNumber>,
-    /// It is sent only heartbeats until then.
+    /// The time until which replication is paused and the follower receives only heartbeats.
     pub paused_until: Time,
-    /// While requests with entries fail: when the first of them was sent, and when the last failed.
+    /// The current streak of failed append requests, as the time at which the first was sent and
+    /// the time at which the last failed.
     failures: Option<(Time, Time)>,
 }
 
@@ -41,7 +45,7 @@ impl Follower {
         Follower { since, added_at, ..Follower::default() }
     }
 
-    /// The follower has renewed its promise.
+    /// Records a response from the follower, which renews the lease that it grants to the leader.
     pub fn note_contact(&mut self, ticket: Ticket, now: Time) {
         let promised_at = if planted!(LeaseFromAnswer) { now } else { ticket.sent };
         self.promised_at = self.promised_at.max(Some(promised_at));
@@ -49,7 +53,8 @@ impl Follower {
         self.seen_at = Some(now);
     }
 
-    /// The follower has accepted a [renewal](crate::Renewal). That confirms no read.
+    /// Records that the follower accepted an idle [renewal](crate::Renewal). Unlike a heartbeat
+    /// response, this does not confirm pending reads.
     pub fn note_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
         if sent >= self.added_at && Some(sent) > self.promised_at {
             (self.promised_at, self.seen_at) = (Some(sent), self.seen_at.max(Some(seen)));
@@ -57,32 +62,35 @@ impl Follower {
         }
     }
 
-    /// A request with entries has reached the follower.
+    /// Records that an append request has reached the follower.
     pub fn note_arrival(&mut self, ticket: Ticket) {
         self.in_flight.retain(|number| *number > ticket.number);
         self.failures = None;
     }
 
-    /// A request with entries has failed. The later ones are of no use without it.
+    /// Records that an append request has failed. Later in-flight requests depend on it, so they
+    /// are discarded too.
     pub fn note_failure(&mut self, ticket: Ticket, now: Time) {
         self.in_flight.clear();
         self.failures = Some((self.failures.map_or(ticket.sent, |(first, _)| first), now));
     }
 
-    /// The follower was unreachable. That explains the failures so far.
+    /// Clears the streak of failed appends when it has another explanation, such as the follower
+    /// having been unreachable.
     pub fn forget_failures(&mut self) {
         self.failures = None;
     }
 
-    /// Whether requests with entries have failed for at least this long.
+    /// Returns whether append requests have been failing for at least `span`.
     pub fn has_failed_for(&self, span: Duration) -> bool {
         self.failures.is_some_and(|(first, last)| last >= first + span)
     }
 
-    /// Since when the follower has not answered, or has answered only heartbeats. `None` while its first
-    /// answer is not overdue yet.
+    /// Returns the time since which the follower has not responded, or has responded only to
+    /// heartbeats. Returns `None` if its first response is not yet overdue.
     pub fn silent_since(&self, lease: Duration, now: Time) -> Option<Time> {
-        // A follower this far away could not keep a lease, and must not look fit to lead.
+        // A follower with such high latency could not maintain a lease, so it must not appear
+        // healthy enough to lead.
         let seen = if self.round_trip > lease * 3 / 4 { self.promised_at } else { self.seen_at };
         let seen = seen.or((now > self.added_at + 3 * lease).then_some(self.added_at))?;
         let failures = self.failures.filter(|_| self.has_failed_for(2 * lease));
@@ -93,7 +101,8 @@ impl Follower {
         self.seen_at.is_some_and(|seen| now < seen + span)
     }
 
-    /// Whether the follower has a committed entry up to `committed` without knowing that.
+    /// Returns whether the follower stores an entry up to `committed` that it has not yet been told
+    /// is committed.
     pub fn lacks_commit(&self, committed: Option<EntryId>) -> bool {
         self.commit_sent < committed.min(self.matched)
     }

@@ -1,17 +1,20 @@
-//! A member that has nothing to do but to keep a lease alive.
+//! Compact state for a Raft member whose only remaining work is to keep the leader's lease alive.
 //!
 //! ```text
 //!  Raft ── all entries applied and acknowledged ──▶ Idle ── any other input, or silence ──▶ Raft
 //! ```
 //!
-//! All heartbeats of an idle group are the same, and change only a few times. An [`Idle`] holds these
-//! times, so that a node can keep those of all groups in one small table. A *renewal* is such a
-//! heartbeat: it names only the last entry, which has the leader's term.
+//! In an idle group, every heartbeat is identical and only updates a few timestamps. An [`Idle`]
+//! holds those timestamps, so that a node can track all of its idle groups in one small table. A
+//! heartbeat in this mode is called a *renewal*. It identifies the group's state only by the last
+//! log entry, whose term is the leader's term.
 //!
-//! Each member becomes idle and wakes on its own. A follower that refuses a renewal promises nothing.
+//! Each member becomes idle and wakes up independently of the others. This is safe because a
+//! follower that rejects a renewal does not extend the lease.
 //!
 //! # What the caller must guarantee
-//! - Before any input to the member, it calls [`Raft::absorb`], and drops the [`Idle`].
+//! - Before passing any input to the member, the caller must call [`Raft::absorb`] and drop the
+//!   [`Idle`].
 
 use std::time::Duration;
 
@@ -22,12 +25,13 @@ use crate::followers::Follower;
 use crate::protocol::{Choice, Time, Vote};
 use crate::raft::{Raft, Role};
 
-/// Takes the heartbeats of a member in its place.
+/// A lightweight stand-in that handles heartbeats while a Raft member is idle.
 #[derive(Clone, Debug)]
 pub struct Idle {
     last: EntryId,
     last_tick: Time,
-    /// After this silence, another member is *late*. It is shorter than any timeout.
+    /// How long another member may be silent before it is considered late. This is shorter than
+    /// every Raft timeout.
     late_after: Duration,
     part: Part,
 }
@@ -38,24 +42,25 @@ enum Part {
     Follower { leader: NodeId, lease: Duration, promised_at: Time },
 }
 
-/// The last answer of a voter.
+/// Timestamps of the most recent response that an idle leader received from a voter.
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
     pub node: NodeId,
-    /// When the request was sent.
+    /// The time at which the acknowledged request was sent.
     pub promised_at: Option<Time>,
-    /// When the answer arrived.
+    /// The time at which the voter's response arrived.
     pub seen_at: Option<Time>,
 }
 
-/// The start of the promises of a majority, which includes the leader.
+/// Returns the latest time from which a majority, counting the leader itself, has granted the
+/// lease.
 fn promised_by_majority(contacts: &[Contact]) -> Option<Time> {
     let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
     let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
     all().filter(|own| 2 * all().filter(|it| it >= own).count() > others + 1).max()
 }
 
-/// A heartbeat of an idle leader.
+/// The heartbeat with which an idle leader renews its lease.
 #[derive(Clone, Copy, Debug)]
 pub struct Renewal {
     pub leader: NodeId,
@@ -68,7 +73,8 @@ impl Idle {
         self.last
     }
 
-    /// On the leader: the followers. Each gets a [`Renewal`] after each tick.
+    /// Returns the followers to which the leader sends a [`Renewal`] after every tick. The slice is
+    /// empty on a follower.
     pub fn contacts(&self) -> &[Contact] {
         match &self.part {
             Part::Leader { contacts, .. } => contacts,
@@ -76,13 +82,14 @@ impl Idle {
         }
     }
 
-    /// As [`Raft::lease`].
+    /// Returns the time at which the idle leader's lease expires, like [`Raft::lease`].
     pub fn lease(&self) -> Option<Time> {
         let Part::Leader { trusted_lease, .. } = self.part else { return None };
         Some(self.promised_at()? + trusted_lease)
     }
 
-    /// The start of this follower's promise, or of the promises of a majority to this leader.
+    /// Returns the time at which the lease was last granted: by this node if it is a follower, or
+    /// by a majority if it is the leader.
     fn promised_at(&self) -> Option<Time> {
         match self.part {
             Part::Follower { promised_at, .. } => Some(promised_at),
@@ -90,7 +97,8 @@ impl Idle {
         }
     }
 
-    /// Call this in place of [`Raft::tick`]. Returns false if the member must wake.
+    /// Advances the clock, replacing [`Raft::tick`] while the member is idle. Returns false if the
+    /// member must wake up.
     pub fn tick(&mut self, now: Time) -> bool {
         let stays = self.promised_at().is_some_and(|at| now <= at + self.late_after);
         if stays {
@@ -99,7 +107,8 @@ impl Idle {
         stays
     }
 
-    /// On a follower: renews the promise. Returns false if the renewal is for another state.
+    /// Extends the lease that this follower grants. Returns false if the renewal does not match the
+    /// follower's leader, lease duration or last entry.
     pub fn renew(&mut self, renewal: Renewal, now: Time) -> bool {
         let Part::Follower { leader, lease, promised_at } = &mut self.part else { return false };
         let agrees = (*leader, *lease, self.last) == (renewal.leader, renewal.lease, renewal.last);
@@ -109,7 +118,8 @@ impl Idle {
         agrees
     }
 
-    /// As [`Raft::renewed`]. Returns false if the member must wake for it: a follower is back.
+    /// Records that a follower accepted a renewal, like [`Raft::renewed`]. Returns false if the
+    /// member must wake up to handle it, as when an unreachable follower has come back.
     pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time, now: Time) -> bool {
         let Part::Leader { contacts, promised_at, .. } = &mut self.part else { return false };
         let Some(contact) = contacts.iter_mut().find(|it| it.node == follower) else {
@@ -129,8 +139,9 @@ impl Idle {
 }
 
 impl<D: Clone> Raft<D> {
-    /// On the leader, in place of a [heartbeat](Raft::heartbeat): `None` unless each follower either
-    /// knows everything and has answered the last heartbeat, or is unreachable.
+    /// Tries to make the leader idle instead of sending a [heartbeat](Raft::heartbeat). Returns
+    /// `None` unless every follower is either unreachable, or fully up to date and has acknowledged
+    /// the last heartbeat.
     pub fn idle_leader(&self) -> Option<Idle> {
         let leader = self.leading.as_ref().filter(|it| it.hindered.is_none())?;
         let last = self.finished_log()?;
@@ -166,7 +177,8 @@ impl<D: Clone> Raft<D> {
         idle.tick(self.now).then_some(idle)
     }
 
-    /// On a follower: accepts a renewal, if a heartbeat would change nothing but the promise.
+    /// Accepts a renewal and makes this follower idle, provided that a full heartbeat would do
+    /// nothing but extend the lease.
     pub fn idle_follower(&self, renewal: Renewal) -> Option<Idle> {
         let Renewal { leader, lease, last } = renewal;
         let is_idle = self.finished_log() == Some(last)
@@ -178,7 +190,8 @@ impl<D: Clone> Raft<D> {
         is_idle.then_some(Idle { last, last_tick: self.last_tick, late_after, part })
     }
 
-    /// The last entry, if it has the current term, and nothing is left to write or to apply.
+    /// Returns the last entry if it belongs to the current term and nothing remains to be written
+    /// or applied.
     fn finished_log(&self) -> Option<EntryId> {
         let is_finished = self.applied == self.log().last()
             && self.is_synced(self.written())
@@ -186,7 +199,8 @@ impl<D: Clone> Raft<D> {
         self.applied.filter(|last| is_finished && last.term == self.term())
     }
 
-    /// Takes over the ticks and renewals so far. It has no outputs, and may be repeated.
+    /// Merges the ticks and renewals recorded in `idle` back into the full Raft state. This is
+    /// idempotent and produces no outputs.
     pub fn absorb(&mut self, idle: &Idle) {
         assert_eq!(self.finished_log(), Some(idle.last), "an idle member has got an input");
         self.set_time(idle.last_tick);
@@ -207,7 +221,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// On the leader: a follower has accepted the renewal for `last` that was sent at `sent`.
+    /// Records on the leader that `follower` accepted the renewal for entry `last`, which was sent
+    /// at time `sent`.
     pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time) {
         let now = self.now;
         let lease = self.timeouts.lease;

@@ -1,15 +1,20 @@
-//! The leader takes proposals, keeps its lease, confirms reads, and hands over or steps down.
+//! The leader role: accepting proposals, maintaining the lease, confirming reads, transferring
+//! leadership and stepping down.
+//!
+//! If a follower could apply an entry before the leader did, a client could read the new state from
+//! the follower and then the old state from the leader:
 //!
 //! ```text
 //!  leader     committed 7, applied 6 ─ read ─▶ state 6   ◀─ second read: time went backwards
 //!  follower   committed 7, applied 7 ─ read ─▶ state 7   ◀─ first read
 //! ```
 //!
-//! To prevent that, the leader reports an entry as committed only after it has applied it. The next
-//! entry carries this *commit update* for free. If none follows, a tick sends it.
+//! To prevent this, the leader announces an entry as committed only after applying it. This *commit
+//! update* is piggybacked on the next append request, or sent by a tick if no entry follows.
 //!
-//! After a transfer has begun, the leader has no lease in its term any more, even after a timeout: a
-//! stalled target may read the request much later, and win despite all promises.
+//! Once a leadership transfer has started, the leader gives up its lease for the rest of the term,
+//! even if the transfer times out. A stalled target could process the request much later and win
+//! the election regardless of the lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,15 +33,17 @@ use crate::raft::Raft;
 
 #[derive(Default)]
 pub(crate) struct Leader {
-    /// Silence before this time does not count: the node did not lead, or was stalled.
+    /// The time from which follower silence is measured. Before it, this node was either not the
+    /// leader or stalled.
     pub listening_since: Time,
-    /// All other members.
+    /// Replication state for every member except the leader itself.
     pub followers: BTreeMap<NodeId, Follower>,
     pub hindered: Option<Hindered>,
     transfer: Option<Transfer>,
-    /// The newest read.
+    /// The most recently started linearizable read.
     read: Option<ReadIndex>,
-    /// The first request of the last round of heartbeats. All reads before it share that round.
+    /// The first request of the latest heartbeat round. That round confirms all reads that started
+    /// before it.
     pub round: Option<RequestNumber>,
 }
 
@@ -55,62 +62,65 @@ struct Transfer {
     to: NodeId,
     deadline: Time,
     on_timeout: OnTimeout,
-    /// Whether the target was asked since the last heartbeat.
+    /// Whether the target has been asked to take over since the last heartbeat.
     is_asked: bool,
 }
 
 /// What the leader does if the target of a transfer does not take over in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnTimeout {
-    /// It starts an election to lead again.
+    /// The old leader starts an election to regain leadership.
     Campaign,
-    /// It stops its heartbeats, so that another voter is elected.
+    /// The old leader stops sending heartbeats so that another voter is elected.
     Resign,
 }
 
-/// A linearizable read without a lease. Once it is [confirmed](Raft::is_confirmed), any member that
-/// has applied the entry `index` may answer it.
+/// A linearizable read that does not rely on a lease. Once it is [confirmed](Raft::is_confirmed),
+/// any member that has applied the entry at `index` may serve it.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadIndex {
     pub index: EntryIndex,
     term: Term,
-    /// A majority must answer this request or a later one.
+    /// The read is confirmed once a majority has responded to this request or a later one.
     request: RequestNumber,
 }
 
 impl<D: Clone> Raft<D> {
-    /// On the leader: since when a follower has not answered, or has answered only heartbeats. `None`
-    /// while its first answer is not overdue yet.
+    /// Returns the time since which `follower` has not responded to this leader, or has responded
+    /// only to heartbeats. Returns `None` if its first response is not yet overdue.
     pub fn silent_since(&self, follower: NodeId) -> Option<Time> {
         self.follower(follower)?.silent_since(self.timeouts.lease, self.now)
     }
 
-    /// On the leader: the last entry that is known to be on the disk of a member.
+    /// Returns the last entry known to be durable on `member`, or `None` if this node is not the
+    /// leader.
     pub fn matched(&self, member: NodeId) -> Option<EntryId> {
         self.leading.as_ref()?;
         if member == self.node() { self.library.durable() } else { self.follower(member)?.matched }
     }
 
-    /// The greatest value that a majority has reached, if the leader itself has `own`.
+    /// Returns the highest value that a majority has reached, using `own` as the leader's value and
+    /// `of` to get each follower's.
     fn reached<T: Ord + Copy>(&self, own: T, of: impl Fn(&Follower) -> Option<T>) -> Option<T> {
         let followers = &self.leading.as_ref()?.followers;
         let value = |node| if node == self.node() { Some(own) } else { of(followers.get(&node)?) };
         self.members().reached(value)
     }
 
-    /// Whether these followers and the leader are a majority.
+    /// Returns whether the leader and the followers that satisfy `counts` form a majority.
     pub(crate) fn is_majority(&self, counts: impl Fn(&Follower) -> bool) -> bool {
         self.reached((), |follower| counts(follower).then_some(())).is_some()
     }
 
-    /// Whether this node leads and has applied all entries of earlier leaders.
+    /// Returns whether this node is the leader and has applied all entries from earlier terms.
     pub fn is_ready(&self) -> bool {
         let is_own = |applied: EntryId| applied.term == self.vote.term;
         self.leading.is_some() && (self.applied.is_some_and(is_own) || planted!(ReadBeforeReady))
     }
 
-    /// On the leader: until when no other node can lead. Until then it may answer reads alone, once
-    /// it [is ready](Raft::is_ready). The lease of the only voter never ends.
+    /// Returns the time at which this leader's lease expires. Until then no other node can become
+    /// leader, so this node may serve reads locally once it [is ready](Raft::is_ready). A sole
+    /// voter's lease never expires.
     pub fn lease(&self) -> Option<Time> {
         self.leading
             .as_ref()
@@ -119,34 +129,39 @@ impl<D: Clone> Raft<D> {
         Some(self.reached(Time::NEVER, |follower| follower.promised_at)? + length)
     }
 
-    /// On the leader: whether no majority has answered during so many leases.
+    /// Returns whether this leader has not heard from a majority for the given number of lease
+    /// periods.
     fn is_alone_for(&self, leases: u32) -> bool {
         let seen = self.reached(Time::NEVER, |follower| follower.seen_at);
         let since = seen.max(self.leading.as_ref().map(|leader| leader.listening_since));
         since.is_some_and(|since| self.now > since + self.timeouts.lease * leases)
     }
 
-    /// Appends an entry.
+    /// Appends an entry containing `data` to the leader's log and returns its id.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::QuorumLost`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader or is transferring leadership,
+    /// and [`Error::QuorumLost`] if it has lost contact with a majority.
     pub fn propose(&mut self, data: D) -> Result<EntryId, Error> {
         self.check_writable()?;
         self.library.propose()?;
         Ok(self.append_own(Payload::Data(data)))
     }
 
-    /// Appends the configuration after `change`.
+    /// Appends an entry with the configuration that results from `change`.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::QuorumLost`], [`Error::Change`].
+    /// Returns [`Error::NotLeader`] or [`Error::QuorumLost`] if this node cannot accept proposals,
+    /// and [`Error::Change`] if the change is invalid or not yet allowed.
     pub fn change_members(&mut self, change: &Change) -> Result<EntryId, Error> {
         self.check_writable()?;
-        // Until then, another node may have an uncommitted configuration that can still win.
+        // Until the leader has committed an entry in its own term, an uncommitted configuration on
+        // another node could still take effect.
         if self.last_committed().is_none_or(|committed| committed.term != self.vote.term) {
             return Err(Error::Change("the leader has not committed an entry yet"));
         }
-        // Followers conclude from the new entry that the previous one is committed, and apply it.
+        // Followers infer from a new configuration entry that the previous one is committed and
+        // apply it, so the leader must have applied it first.
         if self.applied < self.log().committed_config() {
             return Err(Error::Change("the previous change is not applied yet"));
         }
@@ -161,8 +176,9 @@ impl<D: Clone> Raft<D> {
         Ok(id)
     }
 
-    /// Whether the newest configuration is uncommitted. On the leader also: whether no majority has
-    /// saved that it is committed. Until then, an election may need the former voters.
+    /// Returns whether the newest configuration is uncommitted. On the leader, this stays true
+    /// until a majority has persisted the commit, because until then an election may still need the
+    /// former voters.
     pub fn has_pending_config(&self) -> bool {
         let config = self.log().committed_config();
         let is_saved = self.is_synced(self.outputs.config_commit)
@@ -182,15 +198,18 @@ impl<D: Clone> Raft<D> {
     }
 
     pub(crate) fn tick_as_leader(&mut self) {
-        // The first answer of each follower waits for a sync, and its disk may be slow.
+        // Allow more time until a majority has responded once, because each follower's first
+        // response waits for a sync on a possibly slow disk.
         let leases = if self.is_majority(|follower| follower.seen_at.is_some()) { 2 } else { 8 };
         if self.is_alone_for(leases) {
-            // Check quorum: followers that still get its heartbeats would vote for no other node.
+            // Step down after losing the quorum. Otherwise, followers that still receive this
+            // node's heartbeats would refuse to elect another leader.
             self.resign();
         } else if let Some(obstacle) = obstacles::lasting(self) {
             self.outputs.push(Output::SteppedDown(obstacle));
             self.resign();
-            // It has the longest log, so it would win any election that it begins.
+            // Give the other nodes time to campaign. This node has the longest log, so it would win
+            // any election that it started.
             self.timer.postpone(self.now + 6 * self.timeouts.lease);
         } else if self.now >= self.deadline() {
             self.abort_transfer();
@@ -199,7 +218,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// On the leader: sends a heartbeat to each follower. Call it several times in a lease.
+    /// Sends a heartbeat to every follower if this node is the leader. Call this several times per
+    /// lease period.
     pub fn heartbeat(&mut self) {
         let Some(leader) = &mut self.leading else { return };
         leader.round = Some(self.outputs.next_request);
@@ -221,12 +241,12 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// The newest entry that followers may know to be committed.
+    /// Returns the highest commit position that the leader may announce to its followers.
     pub(crate) fn reportable(&self) -> Option<EntryId> {
         if planted!(FollowerAppliesFirst) { self.last_committed() } else { self.applied }
     }
 
-    /// Whether a [`tick`](Raft::tick) would send a commit update.
+    /// Returns whether a [`tick`](Raft::tick) would send a new commit position to any follower.
     pub fn has_commit_update(&self) -> bool {
         let mut followers = self.leading.iter().flat_map(|leader| leader.followers.values());
         followers.any(|follower| follower.lacks_commit(self.reportable()))
@@ -236,13 +256,15 @@ impl<D: Clone> Raft<D> {
         self.send_heartbeats(|follower| follower.lacks_commit(up_to));
     }
 
-    /// On the leader: takes the steps that have waited for an answer, a sync or an applied entry.
+    /// Resumes the reads and the leadership transfer that were waiting for a response, a sync or an
+    /// applied entry.
     pub(crate) fn continue_leading(&mut self) {
         self.continue_reads();
         self.continue_transfer();
     }
 
-    /// Begins a read. `None` unless this node [is ready](Raft::is_ready).
+    /// Starts a linearizable read. Returns `None` unless this node is a leader that
+    /// [is ready](Raft::is_ready).
     pub fn begin_read(&mut self) -> Option<ReadIndex> {
         let index = self.last_committed().filter(|_| self.is_ready())?.index;
         let read = ReadIndex { index, term: self.vote.term, request: self.outputs.next_request };
@@ -251,10 +273,11 @@ impl<D: Clone> Raft<D> {
         Some(read)
     }
 
-    /// Whether a majority has followed this node after the read began.
+    /// Returns whether a majority has acknowledged this node as leader since the read started.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if it never will.
+    /// Returns [`Error::NotLeader`] if this node has lost leadership, so that the read can never be
+    /// confirmed.
     pub fn is_confirmed(&self, read: ReadIndex) -> Result<bool, Error> {
         self.leading.as_ref().filter(|_| read.term == self.vote.term).ok_or(Error::NotLeader)?;
         Ok(self.is_answered(read.request) || planted!(ReadNotConfirmed))
@@ -264,8 +287,8 @@ impl<D: Clone> Raft<D> {
         self.is_majority(|follower| follower.answered >= Some(request))
     }
 
-    /// Begins a round of heartbeats if a read waits and no round is running. Sends at once the commit
-    /// updates that a read on a follower may wait for.
+    /// Starts a heartbeat round if a read is waiting and no round is in progress. Also immediately
+    /// sends any commit updates that a read on a follower may be waiting for.
     fn continue_reads(&mut self) {
         let Some(&Leader { read: Some(read), round, .. }) = self.leading.as_deref() else { return };
         if !self.is_answered(read.request) && round.is_none_or(|round| self.is_answered(round)) {
@@ -277,13 +300,16 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Begins to make `to` the leader. This node proposes nothing in the current term any more.
+    /// Starts transferring leadership to `to`. This node accepts no further proposals in the
+    /// current term.
     ///
     /// # Errors
-    /// [`Error::NotLeader`]; [`Error::Change`] if `to` is not another voter.
+    /// Returns [`Error::NotLeader`] if this node is not the leader, and [`Error::Change`] if `to`
+    /// is not another voter.
     pub fn transfer(&mut self, to: NodeId, on_timeout: OnTimeout) -> Result<(), Error> {
         let is_other_voter = to != self.node() && self.members().is_voter(to);
-        // One round trip commits the last entries, and one asks the target.
+        // Allow two round trips: one to commit the last entries, and one to ask the target to take
+        // over.
         let round_trip = self.follower(to).map(|target| target.round_trip).unwrap_or_default();
         let deadline = self.now + self.timeouts.election.start + 2 * round_trip;
         let leader = self.leading.as_mut().ok_or(Error::NotLeader)?;
@@ -295,7 +321,8 @@ impl<D: Clone> Raft<D> {
         Ok(())
     }
 
-    /// Asks the target to take over, once all entries are committed: then each has a known outcome.
+    /// Asks the transfer target to take over once all entries are committed, so that every proposal
+    /// has a known outcome.
     fn continue_transfer(&mut self) {
         let last = self.log().last();
         let committed = self.last_committed();
@@ -319,15 +346,15 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// On the leader: the other voter with the most entries among those that have answered during
-    /// the last lease.
+    /// Returns the most up-to-date voter among those that have responded to this leader within the
+    /// last lease period.
     pub fn best_successor(&self) -> Option<NodeId> {
         let is_alive = |it: &Follower| it.was_seen_within(self.timeouts.lease, self.now);
         let alive = self.members().voters().filter(|it| self.follower(*it).is_some_and(is_alive));
         alive.max_by_key(|voter| self.matched(*voter))
     }
 
-    /// On the leader: stops leading, and leaves the next election to the other voters.
+    /// Steps down if this node is the leader, and leaves the next election to the other voters.
     pub fn resign(&mut self) {
         if self.leading.is_some() {
             self.library.step_down(self.vote.term);

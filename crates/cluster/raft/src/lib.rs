@@ -1,47 +1,55 @@
-//! Raft as a pure function: no threads, no clock, no disk, no network.
+//! The Raft consensus algorithm as a deterministic state machine, without threads, clock, disk or
+//! network.
 //!
 //! ```text
 //!  time, proposals, requests, answers, finished syncs ─▶ Raft ─▶ writes, requests, answers
 //! ```
 //!
-//! [raft-rs](https://github.com/tikv/raft-rs) decides who is elected, which entries a log keeps, what
-//! is committed, and how members change. This crate adds all that depends on time: timeouts, and the
-//! leases of Ongaro's thesis, *Consensus: Bridging Theory and Practice* (2014), §6.4.1.
+//! Consensus bugs tend to appear only under rare interleavings of messages, crashes and timeouts.
+//! To make those reproducible, this crate performs no I/O: the caller feeds in events and carries
+//! out the actions that come back. For example, a proposal on the leader produces an append and a
+//! sync for the caller to perform, and entries to send to each follower. Once the caller reports
+//! that a majority has stored the entry, it is told to apply it.
 //!
-//! A [`Raft`] knows only the terms and the configurations in its log. The caller keeps the entries:
-//! it stores them when it gets a [`Write`], and reads them for a [`Delivery`].
+//! [raft-rs](https://github.com/tikv/raft-rs) implements elections, log replication, commitment and
+//! membership changes. This crate adds everything that depends on time: timeouts, and the leader
+//! leases described in Ongaro's thesis, *Consensus: Bridging Theory and Practice* (2014), §6.4.1.
+//!
+//! A [`Raft`] tracks only the terms and configurations in its log. The entries themselves belong to
+//! the caller, which stores them when it receives a [`Write`] and reads them back to serve a
+//! [`Delivery`].
 //!
 //! | file | content |
 //! |---|---|
-//! | `raft.rs` | [`Raft`]: its state, and the inputs that all roles share |
-//! | `requests.rs` | checks the requests of other nodes, and passes them to raft-rs |
+//! | `raft.rs` | the state of a [`Raft`], and the inputs common to all roles |
+//! | `requests.rs` | validates requests from other nodes and passes them to raft-rs |
 //! | `advance.rs` | turns the decisions of raft-rs into writes and requests |
-//! | `leader.rs` | proposals, heartbeats, reads, transfers, stepping down |
-//! | `deliveries.rs` | entries and snapshots on their way to followers, and the answers |
-//! | `library/` | raft-rs in our types; no other file names it |
-//! | `election_timer.rs` | when a node campaigns, and the promise on which leases rely |
+//! | `leader.rs` | proposals, heartbeats, reads, leadership transfers, stepping down |
+//! | `deliveries.rs` | replication of entries and snapshots to followers |
+//! | `library/` | the adapter for raft-rs, which no other file uses directly |
+//! | `election_timer.rs` | election timeouts, and the promise not to vote on which leases rely |
 //! | `ties.rs` | avoids split votes |
-//! | `idle.rs` | a member that only keeps a lease alive |
-//! | `followers.rs` | when each follower has answered, and what is in flight to it |
-//! | `obstacles.rs` | when a leader steps down though its followers answer |
-//! | `outputs.rs` | what the caller must do next, and which writes are durable |
+//! | `idle.rs` | compact state for a member that only needs to keep a lease alive |
+//! | `followers.rs` | response times and in-flight requests of each follower |
+//! | `obstacles.rs` | detects a leader that cannot serve although its followers respond |
+//! | `outputs.rs` | queues actions for the caller and tracks which writes are durable |
 //! | `log.rs` | the terms and configurations in the log |
-//! | `membership.rs` | voters and learners; majorities |
-//! | `protocol.rs` | requests, answers and writes |
-//! | `seeds/` | tests: groups under faults, and planted bugs |
+//! | `membership.rs` | voters, learners and quorums |
+//! | `protocol.rs` | requests, responses and writes |
+//! | `seeds/` | randomized tests with fault injection and planted bugs |
 //!
 //! # What the caller must guarantee
-//! - It performs the writes in order. After a crash, the disk has a prefix of them.
-//! - Its clock never goes back, and the rates of two clocks differ by at most a tenth.
-//! - It passes an answer only together with the [`Ticket`] of its request.
-//! - It ends each request for a [`Delivery`] with an answer; after a timeout, with
-//!   [`Response::Refused`].
+//! - Writes are performed in order, so that after a crash the disk contains a prefix of them.
+//! - The clock is monotonic, and the clock rates of any two nodes differ by at most 10%.
+//! - A response is always passed together with the [`Ticket`] of its request.
+//! - Every request made for a [`Delivery`] is completed with a response. If the request times out,
+//!   the caller passes [`Response::Refused`].
 //!
-//! The network may lose, delay, reorder and duplicate requests and answers.
+//! The network may lose, delay, reorder and duplicate requests and responses.
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 
-/// Whether a test has planted this bug. Always false outside of tests.
+/// Evaluates to whether a test has enabled the given deliberate bug. Always false outside of tests.
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(test)]
@@ -84,16 +92,16 @@ pub use protocol::{
 };
 pub use raft::{Raft, Role, Stored};
 
-/// Why a call was refused. Nothing has changed.
+/// The reason why a Raft operation was rejected. A rejected operation leaves the state unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Ask the leader, or wait for an election.
+    /// This node is not the leader. Retry on the leader, or wait for an election.
     #[error("this node does not lead")]
     NotLeader,
-    /// Wait, or ask another node.
+    /// The leader cannot reach a quorum. Retry later or on another node.
     #[error("the leader has lost contact with a majority")]
     QuorumLost,
-    /// The members cannot be changed like this, or not now.
+    /// The membership change is invalid, or is not allowed at this time.
     #[error("{0}")]
     Change(&'static str),
 }

@@ -1,4 +1,5 @@
-//! What a member keeps of its log in memory: where each term begins, and the newest configurations.
+//! The in-memory summary of a member's log: the index at which each term begins, and the newest
+//! configurations.
 //!
 //! ```text
 //!            purged                                    last
@@ -6,10 +7,10 @@
 //! ```
 //!
 //! # Invariants
-//! Each change asserts them, before it reaches the disk.
-//! - Indexes rise without gaps, and terms never fall.
-//! - Only an entry of the log is committed, and the commit position never goes back.
-//! - No committed entry is truncated, and only committed entries are purged.
+//! These invariants are asserted on every change, before it reaches the disk.
+//! - Indexes are consecutive, and terms never decrease.
+//! - Only entries in the log can be committed, and the commit position never moves backwards.
+//! - Committed entries are never truncated, and only committed entries are purged.
 
 use std::sync::Arc;
 
@@ -17,12 +18,12 @@ use aryavarth::{EntryId, EntryIndex};
 
 use crate::membership::Membership;
 
-/// The index after `id`; 0 for the beginning of the log.
+/// Returns the index that follows `id`, or 0 if `id` is `None`.
 pub(crate) fn after(id: Option<EntryId>) -> EntryIndex {
     id.map_or(EntryIndex(0), |id| id.index.next())
 }
 
-/// The index before `index`; `None` for the beginning of the log.
+/// Returns the index that precedes `index`, or `None` at the beginning of the log.
 pub(crate) fn before(index: EntryIndex) -> Option<EntryIndex> {
     index.0.checked_sub(1).map(EntryIndex)
 }
@@ -32,16 +33,17 @@ pub struct Log {
     purged: Option<EntryId>,
     committed: Option<EntryId>,
     last: Option<EntryId>,
-    /// The first entry of each term. The first of them may be purged.
+    /// The id of the first entry in each term. The oldest of these entries may already be purged.
     terms: Vec<EntryId>,
-    /// The newest configuration that is known to be committed, and its entry.
+    /// The newest configuration that is known to be committed, with the id of its log entry.
     committed_config: (Option<EntryId>, Arc<Membership>),
-    /// All later configurations.
+    /// Configurations in the log that are not yet known to be committed, oldest first.
     configs: Vec<(EntryId, Arc<Membership>)>,
 }
 
 impl Log {
-    /// An empty log after `purged`. `config` is the newest applied configuration.
+    /// Creates an empty log that starts after `purged`. `config` is the most recently applied
+    /// configuration.
     pub fn new(purged: Option<EntryId>, config: Option<(EntryId, Arc<Membership>)>) -> Log {
         let (id, members) = config.unzip();
         Log {
@@ -54,7 +56,7 @@ impl Log {
         }
     }
 
-    /// Adds the entries up to `last`, which all have its term.
+    /// Extends the log up to and including `last`. All added entries have the same term as `last`.
     pub fn extend_to(&mut self, last: EntryId) {
         let follows = last.index >= self.end() && Some(last) > self.last;
         assert!(follows, "entry {last} cannot follow {:?}", self.last);
@@ -64,10 +66,12 @@ impl Log {
         self.last = Some(last);
     }
 
-    /// Adds the configuration of an entry after all entries with known configurations.
+    /// Records the configuration stored in entry `id`, which must come after all configurations
+    /// recorded so far.
     pub fn add_config(&mut self, id: EntryId, members: Arc<Membership>) {
         if id == EntryId::new(0, 0) {
-            // All members begin with the same entry.
+            // The initial configuration takes effect immediately, because all members start with
+            // the same first entry.
             self.committed_config = (Some(id), members);
         } else {
             self.configs.push((id, members));
@@ -78,34 +82,36 @@ impl Log {
         self.purged
     }
 
-    /// The newest entry; the purged one if there are no others.
+    /// Returns the id of the newest entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> Option<EntryId> {
         self.last
     }
 
-    /// The index of the next entry.
+    /// Returns the index that the next appended entry will get.
     pub(crate) fn end(&self) -> EntryIndex {
         after(self.last)
     }
 
-    /// The index of the oldest entry that is not purged.
+    /// Returns the index of the oldest entry that has not been purged.
     pub(crate) fn start(&self) -> EntryIndex {
         after(self.purged)
     }
 
-    /// The id of an entry in the log, or of the newest purged one.
+    /// Returns the id of the entry at `index`, if that entry is in the log or is the last one
+    /// purged.
     pub(crate) fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
         let is_known = index < self.end() && self.purged.is_none_or(|it| it.index <= index);
         let term = self.terms.iter().rfind(|first| first.index <= index).filter(|_| is_known)?.term;
         Some(EntryId { term, index })
     }
 
-    /// Whether the log has this entry of a leader, or has purged it.
+    /// Returns whether the log contains the leader's entry `id` or has already purged its index.
     pub(crate) fn has(&self, id: EntryId) -> bool {
         id.index < self.start() || self.id_at(id.index) == Some(id)
     }
 
-    /// The committed entry that differs from this entry of a leader.
+    /// Returns the locally committed entry that conflicts with the leader's entry `theirs`, if
+    /// there is one.
     pub(crate) fn contradicted_by(&self, theirs: EntryId) -> Option<EntryId> {
         self.committed.filter(|committed| theirs.index <= committed.index)?;
         match self.id_at(theirs.index) {
@@ -118,23 +124,23 @@ impl Log {
         self.committed
     }
 
-    /// The newest configuration that is known to be committed.
+    /// Returns the newest configuration that is known to be committed.
     pub fn members(&self) -> &Arc<Membership> {
         &self.committed_config.1
     }
 
-    /// The entry of the newest configuration that is known to be committed.
+    /// Returns the entry id of the newest configuration that is known to be committed.
     pub fn committed_config(&self) -> Option<EntryId> {
         self.committed_config.0
     }
 
-    /// The entry of the configuration that counts next.
+    /// Returns the entry id of the next configuration to take effect.
     pub(crate) fn next_config(&self) -> Option<EntryId> {
         self.configs.first().map(|(id, _)| *id)
     }
 
-    /// The entry of the second newest configuration. It is committed, or no leader would have
-    /// appended the newest one.
+    /// Returns the entry id of the second-newest configuration. That entry must be committed,
+    /// because otherwise no leader would have appended the newest one.
     pub(crate) fn proven_committed(&self) -> Option<EntryId> {
         self.configs.iter().nth_back(1).map(|(id, _)| *id)
     }
@@ -149,7 +155,7 @@ impl Log {
         }
     }
 
-    /// Removes the entries from `index` on.
+    /// Removes all entries at or after `index`.
     pub(crate) fn truncate(&mut self, index: EntryIndex) {
         assert!(index >= after(self.committed), "the committed entry {} is truncated", index.0);
         self.last = before(index).and_then(|last| self.id_at(last));
@@ -168,7 +174,7 @@ impl Log {
 mod tests {
     use super::*;
 
-    /// The terms at the indexes from 0 to 7; 0 if there is no id.
+    /// Returns the terms at indexes 0 to 7, with 0 for an unknown entry.
     fn terms(log: &Log) -> [u64; 8] {
         std::array::from_fn(|index| log.id_at(EntryIndex(index as u64)).map_or(0, |id| id.term.0))
     }

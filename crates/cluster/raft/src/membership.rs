@@ -1,4 +1,5 @@
-//! The members of a group, their majorities, and changes of them by joint consensus.
+//! Raft group membership: voters, learners, quorums, and membership changes through joint
+//! consensus.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,28 +7,34 @@ use aryavarth_topology::NodeId;
 
 use crate::Error;
 
-/// A configuration. Members in no set of voters are learners. The default has no members.
+/// The configuration of a Raft group. Members that are not in any voter set are learners. The
+/// default value has no members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     /// Peer addresses, as `host:port`.
     addresses: BTreeMap<NodeId, String>,
-    /// One set; two during a change of voters, when both must agree.
+    /// The voter sets. There is normally one, but there are two during joint consensus, when
+    /// decisions need a majority of each.
     voters: Vec<BTreeSet<NodeId>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node that is a member already keeps its address and its vote.
+    /// Adds a learner with the given address. A node that is already a member keeps its address and
+    /// voting status.
     AddLearner(NodeId, String),
     RemoveLearner(NodeId),
-    /// One step towards these voters: first they vote together with the present ones, then alone.
-    /// Former voters leave the group.
+    /// Takes one step towards the given voter set. The first step enters joint consensus with the
+    /// current voters, and the second leaves it and removes the former voters from the group.
     Voters(BTreeSet<NodeId>),
 }
 
 impl Membership {
+    /// Creates a configuration from its voter sets and the addresses of all members.
+    ///
     /// # Errors
-    /// If there are no voters, or voters without an address.
+    /// Fails if there are no voters, a voter has no address, there are more than two voter sets, or
+    /// a member has id 0.
     pub fn new(
         voters: Vec<BTreeSet<NodeId>>,
         addresses: BTreeMap<NodeId, String>,
@@ -44,16 +51,16 @@ impl Membership {
         Ok(Membership { addresses, voters })
     }
 
-    /// A group in which all members vote.
+    /// Creates a configuration in which every member is a voter.
     ///
     /// # Errors
-    /// If there are no members.
+    /// Fails if `voters` is empty.
     pub fn of_voters(voters: &[(NodeId, String)]) -> Result<Membership, Error> {
         let addresses: BTreeMap<NodeId, String> = voters.iter().cloned().collect();
         Membership::new(vec![addresses.keys().copied().collect()], addresses)
     }
 
-    /// All members.
+    /// Returns the addresses of all members, including learners.
     pub fn addresses(&self) -> &BTreeMap<NodeId, String> {
         &self.addresses
     }
@@ -62,7 +69,7 @@ impl Membership {
         &self.voters
     }
 
-    /// The members of any set, in order.
+    /// Returns the members that belong to any voter set, ordered by id.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.addresses.keys().copied().filter(|node| self.is_voter(*node))
     }
@@ -75,15 +82,15 @@ impl Membership {
         self.voters().eq([node])
     }
 
-    /// During a change of voters: the new voters.
+    /// Returns the incoming voter set during joint consensus, and `None` otherwise.
     pub fn goal(&self) -> Option<&BTreeSet<NodeId>> {
         self.voters.get(1)
     }
 
-    /// The configuration after `change`.
+    /// Returns the configuration that results from applying `change`.
     ///
     /// # Errors
-    /// If it would not be valid.
+    /// Fails if the change is not allowed or the resulting configuration would be invalid.
     pub fn changed(&self, change: &Change) -> Result<Membership, Error> {
         let Membership { mut addresses, mut voters } = self.clone();
         match change {
@@ -111,7 +118,7 @@ impl Membership {
         Membership::new(voters, addresses)
     }
 
-    /// The greatest value that a majority of each set of voters has reached.
+    /// Returns the highest value that a majority of every voter set has reached.
     pub(crate) fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> Option<T>) -> Option<T> {
         let of_set = |set: &BTreeSet<NodeId>| {
             let values = || set.iter().filter_map(|node| value(*node));

@@ -1,7 +1,8 @@
-//! When a leader steps down though a majority answers its heartbeats.
+//! Detects when a leader should step down even though a majority responds to its heartbeats.
 //!
-//! Those heartbeats prevent an election. After the leader has stepped down, another node may serve.
-//! If none can, clients at least get an answer.
+//! A leader that cannot make progress, for example because its disk has stalled, still prevents
+//! elections by sending heartbeats. Stepping down gives another node the chance to serve. If none
+//! can, clients at least get a reply instead of waiting.
 
 use aryavarth::EntryId;
 
@@ -9,7 +10,7 @@ use crate::followers::Follower;
 use crate::protocol::{Obstacle, Time};
 use crate::raft::Raft;
 
-/// An obstacle during which the commit position has not moved.
+/// Tracks how long an obstacle has blocked the leader without the commit position advancing.
 #[derive(Clone, Copy)]
 pub(crate) struct Hindered {
     obstacle: Obstacle,
@@ -17,13 +18,15 @@ pub(crate) struct Hindered {
     since: Time,
 }
 
-/// Call this at each tick of a leader. Returns an obstacle that has lasted too long.
+/// Returns the obstacle that has blocked the leader for too long, if any. Call this on every leader
+/// tick.
 pub(crate) fn lasting<D: Clone>(raft: &mut Raft<D>) -> Option<Obstacle> {
     let before = raft.leading.as_mut()?.hindered.take();
     let obstacle = current(raft)?;
     let (leases, committed) = match obstacle {
         Obstacle::EntriesLost => (0, None),
-        // Entries are committed even without a lease.
+        // Commit progress does not reset this timer, because entries can commit even without a
+        // lease.
         Obstacle::LateAnswers => (4, None),
         Obstacle::AwaitsSnapshot | Obstacle::DiskStalled => (8, raft.last_committed()),
     };
@@ -52,7 +55,8 @@ fn current<D: Clone>(raft: &Raft<D>) -> Option<Obstacle> {
     {
         Some(Obstacle::EntriesLost).filter(|_| !planted!(StuckLeaderStays))
     } else if !raft.is_ready() {
-        // No client waits for its entries, and another election would only interrupt a snapshot.
+        // No client is waiting on a leader that is not ready yet, and another election would only
+        // interrupt a snapshot transfer.
         None
     } else if !raft.is_majority(|it| is_alive(it) && it.matched >= raft.log().purged()) {
         Some(Obstacle::AwaitsSnapshot)

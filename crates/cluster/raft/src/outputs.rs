@@ -1,4 +1,4 @@
-//! What the caller must do next, and which of its writes are durable.
+//! Queues the actions that the caller must perform, and tracks which writes are durable.
 
 use aryavarth::Term;
 use aryavarth_topology::NodeId;
@@ -9,22 +9,23 @@ use crate::protocol::{
 
 pub(crate) struct Outputs<D> {
     queue: Vec<Output<D>>,
-    /// Requests for votes that wait until the node's own vote is durable.
+    /// Vote requests that are held back until this node's own vote is durable.
     held: Vec<Output<D>>,
     pub next_request: RequestNumber,
     pub written: WriteCount,
-    /// Up to here, the caller was asked for a sync.
+    /// The last write for which a sync has been requested from the caller.
     syncing: WriteCount,
     pub synced: WriteCount,
-    /// The write of the current vote.
+    /// The write that persists the current vote.
     pub vote: WriteCount,
-    /// The write that saves the commit of the current configuration.
+    /// The write that persists the commit position of the current configuration.
     pub config_commit: WriteCount,
 }
 
 impl<D> Outputs<D> {
     pub fn new() -> Outputs<D> {
-        // What was read from the disk may not be synced yet.
+        // Count the state recovered at startup as one pending write, because it may not have been
+        // synced yet.
         let recovered = WriteCount(1);
         Outputs {
             queue: Vec::new(),
@@ -46,7 +47,7 @@ impl<D> Outputs<D> {
         self.queue.push(output);
     }
 
-    /// Adds a write that needs a sync.
+    /// Queues a write that must be followed by a sync.
     pub fn write(&mut self, write: Write<D>) {
         self.written.0 += 1;
         self.push(Output::Write(write));

@@ -1,4 +1,5 @@
-//! What a member sends to others, and what it writes to its disk. `D` is the data of an entry.
+//! The messages that Raft members exchange and the writes that they make to disk. The type
+//! parameter `D` is the application data in a log entry.
 
 use std::ops::Add;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use aryavarth_topology::NodeId;
 
 use crate::membership::Membership;
 
-/// A reading of the caller's clock.
+/// A timestamp from the caller's monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(pub Duration);
 
@@ -25,15 +26,16 @@ impl Add<Duration> for Time {
     }
 }
 
-/// The number of writes that a member has asked for since it started.
+/// The number of writes that a member has issued since startup, which serves as a write sequence
+/// number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteCount(pub(crate) u64);
 
-/// Counts the requests that a member has sent since it started.
+/// The sequence number of a request, counted from the member's startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestNumber(pub u64);
 
-/// The newest term that a member knows, and whom it supports in that term.
+/// The highest term that a member has seen, and the node that it supports in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     pub term: Term,
@@ -47,12 +49,12 @@ pub enum Choice {
     Open,
     /// The member has voted for this node.
     Candidate(NodeId),
-    /// This node has won the election.
+    /// The given node is known to have won the election.
     Leader(NodeId),
 }
 
 impl Vote {
-    /// Whether a member with this vote may vote for `candidate` in `term`.
+    /// Returns whether a member that has cast this vote may vote for `candidate` in `term`.
     pub fn allows(self, term: Term, candidate: NodeId) -> bool {
         let is_free = self.choice == Choice::Open || self.choice == Choice::Candidate(candidate);
         term > self.term || (term == self.term && is_free)
@@ -67,81 +69,89 @@ pub struct Entry<D> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload<D> {
-    /// The first entry of a leader.
+    /// The empty entry that a new leader appends at the start of its term.
     NoOp,
     Data(D),
-    /// A configuration. It counts once it is committed; the first one of a group counts at once.
+    /// A membership configuration, which takes effect once committed. A group's initial
+    /// configuration takes effect immediately.
     Members(Arc<Membership>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<D> {
     pub from: NodeId,
-    /// The term of the sender; in a pre-vote, the term that the sender would begin.
+    /// The sender's current term or, in a pre-vote, the term that it would start.
     pub term: Term,
-    /// The length of the sender's lease. Nodes differ in it while an operator changes it.
+    /// The sender's lease duration, which can differ between nodes while an operator is changing
+    /// the setting.
     pub lease: Duration,
     pub body: Body<D>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<D> {
-    /// Asks for a vote. `last` is the candidate's last entry. `committed` spreads the commit of a
-    /// configuration whose leader has failed.
+    /// Requests a vote. `last` is the candidate's last entry. `committed` lets the receiver learn
+    /// that a configuration was committed even though the leader that committed it has failed.
     Vote { ballot: Ballot, last: Option<EntryId>, committed: Option<EntryId> },
-    /// The entries after `previous`, without gaps. Answered once they are durable.
+    /// Appends the consecutive entries that follow `previous`. The follower responds once they are
+    /// durable.
     Append { previous: Option<EntryId>, entries: Vec<Entry<D>>, committed: Option<EntryId> },
     /// Renews the lease. `matched` is the last entry that the follower has acknowledged.
     Heartbeat { matched: Option<EntryId>, committed: Option<EntryId> },
-    /// The leader has ended its lease, and asks the receiver to campaign at once.
+    /// Tells the receiver that the leader has given up its lease, and asks it to start an election
+    /// immediately.
     TakeOver,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ballot {
-    /// Changes nothing, so that a node that was cut off does not depose the leader.
+    /// A trial vote that changes no state, so that a previously partitioned node cannot depose the
+    /// leader.
     PreVote,
     Vote,
-    /// A vote after the leader of the previous term has ended its lease.
+    /// A vote during a leadership transfer, in which the previous leader has given up its lease.
     Transfer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response {
     Accepted,
-    /// To a heartbeat: the promise is renewed, but the commit of a configuration is not durable yet.
+    /// The heartbeat renewed the lease, but the follower has not yet persisted the commit of a
+    /// configuration.
     Syncing,
     /// The entries have arrived, but the receiver has no disk space for them yet. The leader sends them
     /// again after the next heartbeat, and does not count this as a failure of the network.
     Deferred,
-    /// The receiver cannot take the request now. The caller also passes this answer for a request
-    /// that has failed.
+    /// The receiver cannot handle the request at this time. The caller also uses this response to
+    /// report a failed request.
     Refused,
     /// The receiver has voted for another node, or has a newer log.
     VoteDenied {
         committed: Option<EntryId>,
     },
-    /// The receiver lacks the entry that the request names. Its log may match up to `retry_after`.
+    /// The receiver's log does not contain the entry that the request refers to. The logs may match
+    /// up to `retry_after`.
     Mismatch {
         retry_after: Option<EntryId>,
     },
-    /// The receiver has all entries up to the base of a snapshot.
+    /// The receiver now has all state up to the given entry, which is the last one covered by the
+    /// snapshot.
     Installed(EntryId),
-    /// The receiver knows this later term.
+    /// The request is stale because the receiver has already seen the given higher term.
     Outdated(Term),
-    /// The sender leads without this committed entry. That happens only after the disks of other
-    /// nodes were restored to an older state.
+    /// The leader's log is missing the given entry, which the receiver has committed. This only
+    /// happens if the disks of other nodes were restored to an older state.
     Contradiction(EntryId),
 }
 
-/// An answer that must not be sent before these writes are durable.
+/// A response that must be held back until all writes up to `after` are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub answer: Response,
     pub after: WriteCount,
 }
 
-/// Identifies a request. The caller returns it with the answer.
+/// Identifies an outgoing request. The caller passes the ticket back together with the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub to: NodeId,
@@ -154,7 +164,8 @@ pub struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Vote(Ballot),
-    /// `matched` is the last entry that the follower had acknowledged when the request was sent.
+    /// An append request. `matched` is the last entry that the follower had acknowledged when the
+    /// request was sent.
     Append {
         previous: Option<EntryId>,
         last: Option<EntryId>,
@@ -174,22 +185,23 @@ pub struct Outgoing<D> {
     pub request: Request<D>,
 }
 
-/// What the caller must do.
+/// An action that the Raft state machine asks its caller to perform.
 #[derive(Clone, Debug)]
 pub enum Output<D> {
     Write(Write<D>),
-    /// A request without entries. It need not wait for the writes before it.
+    /// Send a request that carries no entries. It does not have to wait for earlier writes.
     Send(Outgoing<D>),
-    /// Warn the operator: the follower had acknowledged this entry, and lacks it now.
+    /// Warn the operator that a follower has lost an entry that it previously acknowledged.
     Lost {
         follower: NodeId,
         entry: EntryId,
     },
-    /// Warn the operator: this node has stepped down, though a majority answers its heartbeats.
+    /// Warn the operator that this node has stepped down even though a majority responds to its
+    /// heartbeats.
     SteppedDown(Obstacle),
 }
 
-/// What keeps a leader from serving.
+/// A condition that prevents a leader from serving requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("followers answer heartbeats, but acknowledge no entries")]
@@ -204,13 +216,13 @@ pub enum Obstacle {
 
 #[derive(Clone, Debug)]
 pub enum Write<D> {
-    /// Saves the vote and the length of the leader's lease, and with them the position of the last
+    /// Persists the vote and the leader's lease duration, together with the position of the last
     /// [`Write::Commit`].
     Vote(Vote, Duration),
     Append(Vec<Entry<D>>),
     /// Removes all entries after this one.
     TruncateAfter(Option<EntryId>),
-    /// Removes all entries up to this one, which is applied.
+    /// Removes all entries up to and including the given one, which has already been applied.
     Purge(EntryId),
     /// Apply all entries up to this one, then call [`Raft::applied`](crate::Raft::applied).
     Commit(EntryId),

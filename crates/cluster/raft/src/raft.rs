@@ -1,4 +1,4 @@
-//! One member of a group: its state, and the inputs that all roles share.
+//! The state of one member of a Raft group, and the inputs that are common to all roles.
 //!
 //! ```text
 //!  follower ── timeout, and a majority of pre-votes ──▶ candidate ── majority of votes ──▶ leader
@@ -26,11 +26,11 @@ use crate::protocol::{
 };
 use crate::requests::is_plausible;
 
-/// What a member finds on its disk.
+/// The Raft state that a member recovers from disk at startup.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub vote: Vote,
-    /// The lease that was saved with the vote.
+    /// The leader's lease duration, which was persisted together with the vote.
     pub leader_lease: Duration,
     pub log: Log,
     pub committed: Option<EntryId>,
@@ -39,7 +39,7 @@ pub struct Stored {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It receives entries and does not vote.
+    /// A member that receives entries but does not vote.
     Learner,
     Follower,
     Candidate,
@@ -51,22 +51,24 @@ pub struct Raft<D> {
     pub(crate) timeouts: Timeouts,
     pub(crate) now: Time,
     pub(crate) last_tick: Time,
-    /// The vote that was written last.
+    /// The most recently written vote.
     pub(crate) vote: Vote,
     pub(crate) timer: ElectionTimer,
-    /// When each node was asked for a pre-vote that it has not answered.
+    /// The send time of each unanswered pre-vote request, keyed by recipient.
     pub(crate) open_pre_votes: BTreeMap<NodeId, Time>,
-    /// Present while this node leads.
+    /// Leader-only state, or `None` if this node is not the leader.
     pub(crate) leading: Option<Box<Leader>>,
     pub(crate) applied: Option<EntryId>,
-    /// While a snapshot replaces the log, the log must not change.
+    /// Whether a snapshot is being installed. The log must not change during that time.
     pub(crate) is_installing: bool,
     pub(crate) outputs: Outputs<D>,
 }
 
 impl<D: Clone> Raft<D> {
-    /// Starts as a follower, also after it has led: it may have lost entries that it had sent, and
-    /// must not use their ids again. `seed` is for the election timeouts.
+    /// Creates a member from its persisted state. `seed` seeds the random election timeouts.
+    ///
+    /// Even a former leader starts as a follower, because it may have lost entries that it had
+    /// already sent and must not reuse their ids.
     pub fn new(node: NodeId, timeouts: Timeouts, stored: Stored, now: Time, seed: u64) -> Raft<D> {
         let Stored { mut vote, leader_lease, mut log, committed, applied } = stored;
         if let Some(last) = log.last().filter(|last| last.term > vote.term) {
@@ -90,12 +92,13 @@ impl<D: Clone> Raft<D> {
         };
         raft.library.learn_commit(committed);
         raft.advance();
-        // The last promise is not on the disk, so a full one is assumed.
+        // The time at which this node last granted a lease is not persisted, so assume that a full
+        // lease period remains.
         match raft.leader() {
             Some(_) if planted!(PromiseForgotten) => raft.timer.postpone(now),
             Some(leader) => raft.promise(leader),
             None if raft.members().is_only_voter(node) => raft.begin_election(Ballot::PreVote),
-            // A promise needs a durable term, so a new replica has given none.
+            // Granting a lease requires a durable term, so a new replica cannot have granted one.
             None if vote == Vote::default() || planted!(PromiseEndsWithTerm) => {
                 raft.timer.postpone(now)
             }
@@ -107,12 +110,14 @@ impl<D: Clone> Raft<D> {
         raft
     }
 
-    /// Creates a new group, and campaigns. Call this on any one member, or on several with the same
-    /// members. Purge the first entry before one of them is added again with an empty log: it would
-    /// take them for the current voters.
+    /// Bootstraps a new group and starts an election. Call this on any one member, or on several
+    /// with identical `members`.
+    ///
+    /// The first entry must be purged before any of the initial members is re-added with an empty
+    /// log. Otherwise, that node would mistake the initial members for the current voters.
     ///
     /// # Errors
-    /// [`Error::Change`].
+    /// Returns [`Error::Change`] if the group already exists or this node is not a voter.
     pub fn initialize(&mut self, members: Membership) -> Result<(), Error> {
         if self.log().last().is_some() || self.vote != Vote::default() {
             return Err(Error::Change("the group exists already"));
@@ -127,20 +132,21 @@ impl<D: Clone> Raft<D> {
         Ok(())
     }
 
-    /// Sets the time of the following calls.
+    /// Sets the current time for subsequent calls. The time never moves backwards.
     pub fn set_time(&mut self, now: Time) {
         self.now = self.now.max(now);
     }
 
-    /// Takes what the caller must do after the calls so far.
+    /// Drains the actions that the caller must perform as a result of previous calls.
     pub fn outputs(&mut self) -> impl Iterator<Item = Output<D>> {
         self.outputs.take()
     }
 
-    /// Acts on timeouts, and sends commit updates. Call it at each [`deadline`](Raft::deadline), and
-    /// before each [`heartbeat`](Raft::heartbeat).
+    /// Handles expired timeouts and sends commit updates. Call this at every
+    /// [`deadline`](Raft::deadline) and before every [`heartbeat`](Raft::heartbeat).
     pub fn tick(&mut self) {
-        // If this process was stalled, silence says nothing about the other nodes.
+        // If this process was stalled, a lack of messages does not mean that the other nodes have
+        // failed.
         let was_stalled = self.now > self.last_tick + self.timeouts.lease;
         self.last_tick = self.now;
         match &mut self.leading {
@@ -156,18 +162,19 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// When a timeout ends.
+    /// Returns the time at which the next timeout expires.
     pub fn deadline(&self) -> Time {
         self.leading.as_ref().map_or(self.timer.campaign_at, |leader| leader.deadline())
     }
 
-    /// Starts an election, unless this node leads or has a leader.
+    /// Starts an election, unless this node is the leader or is following one.
     pub fn campaign(&mut self) {
-        // A candidate votes for itself. The last leader may: no older lease has outlived its election.
+        // A candidate votes for itself, which could violate a lease granted before startup. The
+        // most recent leader is exempt, because no older lease outlived its election.
         let is_bound = self.timer.is_bound(self.now) && !self.has_resigned();
         let is_led =
             self.leading.is_some() || self.timer.promised_to(self.now).is_some() || is_bound;
-        // While its vote waits for a slow disk, an election is running already.
+        // If this node's vote is still waiting for a slow disk, an election is already in progress.
         if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
             self.timer.postpone(self.now);
         } else {
@@ -187,7 +194,7 @@ impl<D: Clone> Raft<D> {
         self.advance();
     }
 
-    /// Processes the answer to a request of this node.
+    /// Processes the response to a request that this node sent.
     pub fn answered(&mut self, ticket: Ticket, answer: Response) {
         let answer = match answer {
             Response::Outdated(term) if term.0 > MAX_NUMBER => Response::Refused,
@@ -205,7 +212,8 @@ impl<D: Clone> Raft<D> {
         match (ticket.subject, answer) {
             _ if !self.members().addresses().contains_key(&ticket.to) => {}
             (_, Response::Outdated(term)) if term > self.vote.term => self.library.step_down(term),
-            // raft-rs would count it for the next pre-vote.
+            // Ignore a stale pre-vote response, which raft-rs would count towards the next
+            // pre-vote.
             (Subject::Vote(Ballot::PreVote), _) if ticket.term <= self.vote.term => {}
             (Subject::Vote(_), _) => self.library.answered(ticket, answer),
             _ => self.note_answer(ticket, answer),
@@ -214,14 +222,15 @@ impl<D: Clone> Raft<D> {
         self.continue_leading();
     }
 
-    /// The writes before this [`Write::Sync`] are durable.
+    /// Reports that all writes before the given [`Write::Sync`] are durable.
     pub fn synced(&mut self, count: WriteCount) {
         let was_vote_durable = self.outputs.is_vote_durable();
         self.outputs.synced = self.outputs.synced.max(count);
         self.library.synced(count);
         let has_voted = matches!(self.vote.choice, Choice::Candidate(_));
         if has_voted && !was_vote_durable && self.outputs.is_vote_durable() {
-            // The election begins only now.
+            // Restart the timeout, because the election effectively begins only once the vote is
+            // durable.
             self.timer.postpone(self.now);
             self.library.count_own_vote();
         }
@@ -229,7 +238,7 @@ impl<D: Clone> Raft<D> {
         self.continue_leading();
     }
 
-    /// The entries up to `index` are applied.
+    /// Reports that all entries up to `index` have been applied.
     pub fn applied(&mut self, index: EntryIndex) {
         self.applied = self.applied.max(self.log().id_at(index));
         self.continue_leading();
@@ -256,19 +265,20 @@ impl<D: Clone> Raft<D> {
         self.library.role()
     }
 
-    /// The leader of the current term. If that is another node, it may have resigned since.
+    /// Returns the leader of the current term, if known. A remote leader may have stepped down
+    /// since it was last heard from.
     pub fn leader(&self) -> Option<NodeId> {
         let Choice::Leader(leader) = self.vote.choice else { return None };
         (leader != self.node() || self.leading.is_some()).then_some(leader)
     }
 
-    /// Whether the [leader](Raft::leader) has sent nothing for three leases.
+    /// Returns whether the [leader](Raft::leader) has been silent for three lease periods.
     pub fn misses_leader(&self) -> bool {
         self.timer.misses_leader(self.now)
     }
 
-    /// Whether this voter has led the current term, and knows no later one. Others may still take it
-    /// for the leader.
+    /// Returns whether this voter was the leader of the current term and has stepped down. Other
+    /// nodes may still consider it the leader.
     pub fn has_resigned(&self) -> bool {
         self.vote.choice == Choice::Leader(self.node()) && self.role() == Role::Follower
     }
@@ -277,7 +287,7 @@ impl<D: Clone> Raft<D> {
         self.library.log()
     }
 
-    /// The configuration that counts: the newest one that is known to be committed.
+    /// Returns the active configuration, which is the newest one known to be committed.
     pub fn members(&self) -> &Arc<Membership> {
         self.log().members()
     }
@@ -286,7 +296,7 @@ impl<D: Clone> Raft<D> {
         self.log().committed()
     }
 
-    /// Whether the log has this entry, and it is known to be committed.
+    /// Returns whether the log contains entry `id` and the entry is known to be committed.
     pub fn is_committed(&self, id: EntryId) -> bool {
         Some(id) <= self.last_committed() && self.log().id_at(id.index) == Some(id)
     }
@@ -295,7 +305,7 @@ impl<D: Clone> Raft<D> {
         self.applied
     }
 
-    /// All writes so far.
+    /// Returns the number of writes issued so far.
     pub fn written(&self) -> WriteCount {
         self.outputs.written
     }

@@ -1,7 +1,8 @@
-//! The requests and snapshots of other nodes.
+//! Handles requests and snapshots from other nodes.
 //!
-//! raft-rs answers the requests. Before it sees one, this file refuses what would break a promise,
-//! and what would make raft-rs panic: it assumes that no disk ever loses an entry.
+//! raft-rs produces the responses, but each request is validated first. This module rejects
+//! requests that would violate a lease, as well as those that would make raft-rs panic because it
+//! assumes that a disk never loses an entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use crate::membership::Membership;
 use crate::protocol::{Ballot, Body, Choice, Entry, Reply, Request, Response, Vote};
 use crate::raft::Raft;
 
-/// Whether any group can have an entry with this id.
+/// Returns whether the term and index of `id` are within the range that a real group can reach.
 pub(crate) fn is_plausible(id: EntryId) -> bool {
     id.term.0.max(id.index.0) <= MAX_NUMBER
 }
 
 impl<D: Clone> Raft<D> {
-    /// Processes the request of another node.
+    /// Processes a request from another node and returns the reply.
     pub fn receive(&mut self, request: Request<D>) -> Reply {
         let from = request.from;
         let term = request.term;
@@ -35,7 +36,8 @@ impl<D: Clone> Raft<D> {
         let after = match answer {
             Response::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
             _ if planted!(VoteBeforeSync) => self.outputs.synced,
-            // A slow disk must not end the lease, so only one heartbeat waits for a commit to be saved.
+            // A slow disk must not cause the lease to expire, so only the first heartbeat waits for
+            // a configuration commit to be persisted.
             Response::Accepted if is_heartbeat && was_syncing => {
                 return Reply { answer: Response::Syncing, after: self.outputs.vote };
             }
@@ -59,7 +61,8 @@ impl<D: Clone> Raft<D> {
         answer
     }
 
-    /// Returns the part of a request that raft-rs may see, or the refusal.
+    /// Validates a request. Returns the part that is safe to pass to raft-rs, or the response that
+    /// rejects it.
     fn check(
         &mut self,
         Request { from, term, lease, body }: Request<D>,
@@ -100,8 +103,8 @@ impl<D: Clone> Raft<D> {
         is_valid.then_some(()).ok_or(Response::Refused)
     }
 
-    /// Whether a lease may rely on this node not voting for `candidate`. The promise does not exclude
-    /// the leader itself: it campaigns only after ending its lease.
+    /// Returns whether voting for `candidate` could violate a lease. Voting for the lease holder
+    /// itself is safe, because it campaigns only after giving up its lease.
     fn is_bound_against(&self, candidate: NodeId) -> bool {
         let promised_to = self.timer.promised_to(self.now).filter(|_| !planted!(PromiseBroken));
         self.leading.is_some()
@@ -109,12 +112,13 @@ impl<D: Clone> Raft<D> {
             || promised_to.is_some_and(|leader| leader != candidate)
     }
 
-    /// A reported commit position, if this node can move its own there.
+    /// Returns the commit position reported by a peer if this node can safely advance its own to
+    /// it.
     fn committable(&self, reported: Option<EntryId>) -> Option<EntryId> {
         reported.filter(|id| !self.is_installing && self.log().id_at(id.index) == Some(*id))
     }
 
-    /// Checks that these entries of a leader contradict no committed entry.
+    /// Checks that none of the leader's entries conflicts with a locally committed entry.
     fn check_agreement(&self, mut theirs: impl Iterator<Item = EntryId>) -> Result<(), Response> {
         let own = theirs.find_map(|id| self.log().contradicted_by(id));
         own.map_or(Ok(()), |own| Err(Response::Contradiction(own)))
@@ -130,7 +134,8 @@ impl<D: Clone> Raft<D> {
             return Err(Response::Refused);
         }
         self.check_agreement(previous.into_iter().chain(entries.iter().map(|entry| entry.id)))?;
-        // raft-rs stores nothing of a request that begins with a committed entry.
+        // Strip the entries that are already committed, because raft-rs ignores an entire request
+        // that starts with one.
         if !planted!(UnstoredEntriesAccepted) {
             let known = entries.partition_point(|it| it.id.index < after(self.log().committed()));
             previous = entries.drain(..known).next_back().map(|entry| entry.id).or(previous);
@@ -138,13 +143,14 @@ impl<D: Clone> Raft<D> {
         Ok(Body::Append { previous, entries, committed })
     }
 
-    /// Accepts `leader` as the leader of `term`, and renews the promise to it.
+    /// Accepts `leader` as the leader of `term` and renews its lease.
     fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Response> {
         self.check_sender(leader, term)?;
         if term == self.vote.term
             && matches!(self.vote.choice, Choice::Leader(known) if known != leader)
         {
-            // A voter has forgotten its vote, so entries with the same id may differ.
+            // Two leaders in one term mean that a voter has forgotten its vote, so entries with the
+            // same id may differ.
             return Err(self.last_committed().map_or(Response::Refused, Response::Contradiction));
         }
         if self.library.vote() != (Vote { term, choice: Choice::Leader(leader) }) {
@@ -158,7 +164,8 @@ impl<D: Clone> Raft<D> {
         Ok(())
     }
 
-    /// Makes the promise to a leader last as long as its lease, also after a restart.
+    /// Adopts and persists the leader's lease duration, so that this node honors the full lease
+    /// even after a restart.
     fn adopt_lease(&mut self, leader: NodeId, lease: Duration) {
         if lease != self.timer.leader_lease && !planted!(PromiseTooShort) {
             self.timer.leader_lease = lease;
@@ -171,10 +178,12 @@ impl<D: Clone> Raft<D> {
         self.timer.promise(leader, self.library.log().members(), self.now);
     }
 
-    /// Follows the leader that sends a snapshot up to `base`. Call this before any record is written.
+    /// Accepts the sender of a snapshot up to `base` as the leader. Call this before writing any
+    /// record of the snapshot.
     ///
     /// # Errors
-    /// The answer, if the node must not be followed, or no correct leader has this entry.
+    /// Returns the rejection to send if the sender cannot be accepted as leader, or if no correct
+    /// leader could have the entry `base`.
     pub fn accept_snapshot(
         &mut self,
         leader: NodeId,
@@ -189,14 +198,14 @@ impl<D: Clone> Raft<D> {
         is_possible.then_some(()).ok_or(Response::Refused)
     }
 
-    /// Call this when all records of a snapshot up to `base` have arrived. Returns false if the log
-    /// contains `base`. The caller then keeps the log.
+    /// Starts installing a snapshot up to `base` once all of its records have arrived. Returns
+    /// false if the log already contains `base`, in which case the caller keeps the log.
     ///
-    /// Otherwise the caller waits until all [writes](Raft::written) are synced, empties the log on
-    /// the disk, and calls [`installed`](Raft::installed).
+    /// Otherwise, the caller must wait until all [writes](Raft::written) are synced, clear the log
+    /// on disk, and call [`installed`](Raft::installed).
     ///
     /// # Errors
-    /// The refusal of [`accept_snapshot`](Raft::accept_snapshot).
+    /// Returns the same rejections as [`accept_snapshot`](Raft::accept_snapshot).
     pub fn begin_install(
         &mut self,
         leader: NodeId,
@@ -210,7 +219,7 @@ impl<D: Clone> Raft<D> {
         Ok(self.is_installing)
     }
 
-    /// A snapshot has replaced the log, and is durable.
+    /// Reports that a snapshot has replaced the log and is durable.
     pub fn installed(&mut self, base: EntryId, members: Membership) {
         (self.is_installing, self.applied) = (false, Some(base));
         let log = Log::new(Some(base), Some((base, Arc::new(members))));

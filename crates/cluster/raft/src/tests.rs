@@ -1,4 +1,4 @@
-//! Cases that the seeds seldom reach, step by step.
+//! Step-by-step tests of cases that the randomized tests rarely reach.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use crate::{
 
 const LEASE: Duration = Duration::from_millis(100);
 
-/// Node 1 of three. Its log has the committed entries up to 1.5, and none of them is purged.
+/// Returns node 1 of a three-node group. Its log contains committed entries up to term 1, index 5,
+/// none of which is purged.
 fn member() -> Raft<()> {
     let mut raft = restarted(Choice::Open);
     raft.set_time(Time(LEASE));
     raft
 }
 
-/// The same right after its start, with this choice in term 1.
+/// Returns node 1 of a three-node group immediately after startup, with `choice` as its stored vote
+/// in term 1.
 fn restarted(choice: Choice) -> Raft<()> {
     let voters = [1, 2, 3].map(|node| (NodeId(node), String::new()));
     let members = Arc::new(Membership::of_voters(&voters).unwrap());
@@ -38,7 +40,7 @@ fn restarted(choice: Choice) -> Raft<()> {
     raft
 }
 
-/// Syncs all writes, and returns the requests without entries.
+/// Syncs all writes and returns the tickets of the outgoing requests other than appends.
 fn requests(raft: &mut Raft<()>) -> Vec<Ticket> {
     raft.synced(raft.written());
     let ticket = |output| if let Output::Send(it) = output { Some(it.ticket) } else { None };
@@ -49,7 +51,7 @@ fn accept_all(raft: &mut Raft<()>) {
     requests(raft).into_iter().for_each(|ticket| raft.answered(ticket, Response::Accepted));
 }
 
-/// The leader of term 2, before any follower has answered it.
+/// Returns a newly elected leader of term 2 that has not yet heard back from any follower.
 fn leader() -> Raft<()> {
     let mut raft = restarted(Choice::Leader(NodeId(1)));
     raft.campaign();
@@ -59,7 +61,7 @@ fn leader() -> Raft<()> {
     raft
 }
 
-/// Ticks twice in each lease, from the start until `leases` have passed.
+/// Ticks twice per lease period, from time zero until `leases` periods have passed.
 fn wait(raft: &mut Raft<()>, leases: u32) {
     for tick in 0..=2 * leases {
         raft.set_time(Time(LEASE * tick / 2));
@@ -94,13 +96,14 @@ fn a_restarted_follower_keeps_its_promise() {
     assert_eq!(ask(3, LEASE), Response::Accepted);
 }
 
-/// The answer to a candidate for term 2 with the same log.
+/// Returns the response to a vote request from a candidate for term 2 that has an identical log.
 fn ask(raft: &mut Raft<()>, candidate: u64, ballot: Ballot) -> Response {
     let body = Body::Vote { ballot, last: Some(EntryId::new(1, 5)), committed: None };
     raft.receive(Request { from: NodeId(candidate), term: Term(2), lease: LEASE, body }).answer
 }
 
-/// It may have learned of its term right after a promise to the previous leader.
+/// Before restarting, the node may have granted a lease to the previous leader just before it
+/// learned of the current term.
 #[test]
 fn a_node_that_starts_without_a_leader_votes_for_no_node_during_one_lease() {
     for choice in [Choice::Open, Choice::Candidate(NodeId(3))] {
@@ -127,7 +130,7 @@ fn the_lower_id_wins_if_pre_votes_cross() {
     assert_eq!(ask(&mut raft, 3, Ballot::PreVote), Response::Accepted, "the request was lost");
 }
 
-/// Its new replica may be empty.
+/// A re-added learner may start with an empty replica, so its old acknowledgements are invalid.
 #[test]
 fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {
     let mut raft = leader();
@@ -229,7 +232,8 @@ fn entries_are_sent_again_only_after_their_request_has_failed() {
     assert!(is_due_after_heartbeat(&mut raft));
 }
 
-/// raft-rs panics on many messages that no correct peer sends.
+/// Arbitrary messages must be handled safely, although raft-rs panics on many that a correct peer
+/// would never send.
 #[test]
 fn no_request_or_answer_causes_a_panic() {
     for seed in 0..20_000 {
@@ -255,7 +259,8 @@ fn no_request_or_answer_causes_a_panic() {
                 id.map_or(Response::Refused, Response::Installed),
             ];
             tickets.into_iter().for_each(|it| raft.answered(it, answers[random.usize(..5)]));
-            // The caller checks that the entries of a request are in order.
+            // Generate only well-ordered entries, because in production the caller validates their
+            // order.
             let next = id.filter(|id| id.term <= term).and_then(|id| id.index.0.checked_add(1));
             let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::NoOp };
             let ballot = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer][random.usize(..3)];
@@ -282,7 +287,8 @@ fn no_request_or_answer_causes_a_panic() {
     }
 }
 
-/// Lets ten leases pass in which one follower answers heartbeats. Returns why the leader steps down.
+/// Simulates ten lease periods in which only `follower` responds to heartbeats. Returns the reason
+/// if the leader steps down.
 fn obstacle_with(mut raft: Raft<()>, follower: NodeId) -> Option<Obstacle> {
     for tick in 0..20 {
         raft.set_time(Time(LEASE * tick / 2));

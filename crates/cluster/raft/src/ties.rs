@@ -1,8 +1,9 @@
-//! Avoids split votes. After the failure of a node, hundreds of groups elect at once, and the slowest
-//! election decides when the cluster serves again.
+//! Breaks ties to avoid split votes. When a node fails, hundreds of groups hold elections
+//! concurrently, and the slowest one determines when the cluster is available again.
 //!
-//! If the pre-votes of two nodes cross, the node with the lower id goes on. Both rules last for less
-//! than an election timeout, so a node that cannot win blocks no other one.
+//! If two nodes send each other pre-votes at the same time, the one with the lower id proceeds. In
+//! addition, a node that grants a pre-vote delays its own campaign. Both rules apply for less than
+//! an election timeout, so a node that cannot win does not block the others.
 
 use aryavarth::EntryId;
 use aryavarth_topology::NodeId;
@@ -10,7 +11,8 @@ use aryavarth_topology::NodeId;
 use crate::raft::Raft;
 
 impl<D: Clone> Raft<D> {
-    /// Whether this node refuses a pre-vote, because the rival is about to grant this node's own.
+    /// Returns whether this node should reject the pre-vote of `rival`, because the rival is about
+    /// to grant this node's own pre-vote.
     pub(crate) fn wins_tie(&self, rival: NodeId, last: Option<EntryId>) -> bool {
         let asked = self.open_pre_votes.get(&rival);
         self.node() < rival
@@ -18,7 +20,8 @@ impl<D: Clone> Raft<D> {
             && asked.is_some_and(|at| self.now < *at + self.timeouts.election.start / 2)
     }
 
-    /// This node has granted a pre-vote. It leaves the candidate time to begin its term.
+    /// Delays this node's campaign after it has granted a pre-vote, to give the candidate time to
+    /// start its term.
     pub(crate) fn give_way(&mut self) {
         let until = self.now + self.timeouts.election.start / 4;
         self.timer.campaign_at = self.timer.campaign_at.max(until);

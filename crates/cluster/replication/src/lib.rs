@@ -1,4 +1,8 @@
-//! Raft groups on the engine's log: each shard is a group, and all groups of a node share one log and one sync.
+//! Replicates shards with Raft on top of the engine's log.
+//!
+//! Each shard is its own Raft group, and a node can host many of them. Separate logs would need a
+//! separate fsync per group, so all groups on a node share one log, and a single sync covers them
+//! all.
 //!
 //! ```text
 //!  propose ─▶ group ─▶ crates/cluster/raft ─▶ log ─▶ fsync, shared by all shards
@@ -7,22 +11,27 @@
 //!                         └──▶ network ═ gRPC ═▶ the same on each follower
 //! ```
 //!
-//! The crate `aryavarth-raft` decides; this crate gives it a disk, a network and a clock. It is the only
-//! one that names `tonic`. Begin with [`Group`] (`raft/group`): propose, read, change members.
+//! For example, when a write is proposed, the leader appends it to its log and sends it to the
+//! followers over gRPC. Once the entry is durable on a majority, it is committed and applied to the
+//! store.
+//!
+//! The Raft core makes all consensus decisions, and this crate supplies it with a disk, a network
+//! and a clock. No other crate uses `tonic`. The best starting point is [`Group`] (`raft/group`),
+//! which provides proposals, reads and membership changes.
 //!
 //! | path | content |
 //! |---|---|
 //! | `node.rs` | [`Node`]: starts, stops and lists the groups of a node |
-//! | `raft/` | one shard's group: its lock, its tasks, leases, reads, proposals, membership |
-//! | `log/` | the Raft log: opening it, cache of new entries, shared fsync |
+//! | `raft/` | one shard's group: locking, tasks, leases, reads, proposals, membership |
+//! | `log/` | the Raft log: recovery, the cache of recent entries, the shared fsync |
 //! | `snapshot/` | sending and receiving snapshots |
 //! | `network/` | requests between nodes: connections, messages, server |
-//! | `security/` | TLS, proof of the cluster's secret, identity of peers |
+//! | `security/` | TLS, authentication with the cluster secret, peer identities |
 //! | [`split`] | splitting a shard into two |
-//! | [`store`], [`engine`] | what the groups need from a store, as traits; their implementation by the engine |
-//! | `watchdog.rs` | [`Watchdog`]: whether the threads and the disk of a server complete their work |
+//! | [`store`], [`engine`] | the storage traits that groups need, and their implementation on the engine |
+//! | `watchdog.rs` | [`Watchdog`]: detects stuck threads and a hung disk |
 //! | `runtime.rs` | clock, timers and tasks |
-//! | `simulation/`, `testing.rs` | simulated clock and network; a store on a simulated disk |
+//! | `simulation/`, `testing.rs` | a simulated clock and network, and a store on a simulated disk |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 

@@ -1,4 +1,5 @@
-//! All groups of a node, and what they share: one syncer, one listener, one set of connections.
+//! Manages the Raft groups of a node and the resources that they share: the sync thread, the
+//! listener and the peer connections.
 
 use aryavarth_topology::group_name;
 use std::collections::BTreeMap;
@@ -42,9 +43,10 @@ use crate::security::tls::Tls;
 use crate::store::NodeStore;
 use crate::watchdog::Watchdog;
 
-/// Maximum streams of one connection. A client that waits for a key through another node takes one.
+/// Maximum number of concurrent streams per connection. Each client that is blocked on a key via
+/// another node occupies one stream.
 const STREAMS: u32 = 1 << 16;
-/// How long open connections may take to end when the node stops.
+/// How long to wait for open connections to close during shutdown.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
@@ -52,14 +54,16 @@ pub struct NodeConfig {
     pub identity: Identity,
     /// The cluster's secret.
     pub secret: Secret,
-    /// The peer address. Outgoing connections leave from it, too.
+    /// The address on which to listen for peers. It is also the source address of outgoing
+    /// connections.
     pub listen: SocketAddr,
     pub timing: Timing,
-    /// `None`: a random key.
+    /// The TLS configuration, or `None` to use a randomly generated key.
     pub tls: Option<Tls>,
-    /// Nodes that are known at the start.
+    /// The nodes that are known at startup.
     pub roster: Roster,
-    /// The node reports the progress of its own threads to it, and gives up leadership during a stall.
+    /// The watchdog to which the node's threads report their progress. The node gives up leadership
+    /// while it detects a stall.
     pub watchdog: Arc<Watchdog>,
 }
 
@@ -68,7 +72,7 @@ pub struct Node {
     context: NodeContext,
     served: ServedReplicas,
     groups: Mutex<BTreeMap<ShardId, Group>>,
-    /// Locked while a group is created or removed, so that each shard has one group.
+    /// Serializes the creation and removal of groups, so that a shard never has more than one.
     changing: tokio::sync::Mutex<()>,
     address: SocketAddr,
     stop: watch::Sender<bool>,
@@ -84,10 +88,11 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Starts listening, and opens the group of each shard in the store.
+    /// Starts listening for peers and opens the Raft group of every shard in the store.
     ///
     /// # Errors
-    /// [`Error::Listen`], [`Error::Timing`], or what a group says.
+    /// Returns [`Error::Listen`] if the listener cannot be started and [`Error::Timing`] if the
+    /// timing settings are invalid. Also fails if a group cannot be opened.
     pub fn start(
         config: NodeConfig,
         store: Arc<dyn NodeStore>,
@@ -117,11 +122,11 @@ impl Node {
         })
     }
 
-    /// As [`Node::start`], on a simulated network and the current
+    /// Starts a node like [`Node::start`], but on a simulated network and the current
     /// [`Host`](crate::simulation::Host).
     ///
     /// # Panics
-    /// If there is no current host.
+    /// Panics if there is no current host.
     #[cfg(feature = "simulation")]
     pub fn start_simulated<'a>(
         config: NodeConfig,
@@ -210,19 +215,21 @@ impl Node {
         &self.identity_headers.roster
     }
 
-    /// The failure after which this node accepts no writes, if any.
+    /// Returns the failure that has stopped this node from accepting writes, if any.
     pub fn failure(&self) -> Option<aryavarth::Error> {
         self.context.syncer.failure().cloned().or_else(|| self.context.store.failure())
     }
 
+    /// Returns the Raft group of `shard`.
+    ///
     /// # Errors
-    /// [`Error::NoSuchShard`].
+    /// Returns [`Error::NoSuchShard`] if this node has no replica of the shard.
     pub fn group(&self, shard: ShardId) -> Result<Group> {
         let groups = self.groups.lock();
         groups.get(&shard).cloned().ok_or(Error::NoSuchShard { shard })
     }
 
-    /// All groups of this node, ordered by shard.
+    /// Returns all Raft groups on this node, ordered by shard.
     pub fn groups(&self) -> Vec<Group> {
         let groups = self.groups.lock();
         groups.values().cloned().collect()
@@ -232,15 +239,18 @@ impl Node {
         self.served.count()
     }
 
-    /// `None` unless all groups are idle. While it stays the same, so does the state of each group.
+    /// Returns a token for the current idle period, or `None` unless all groups are idle. As long
+    /// as the token is unchanged, no group has changed state.
     pub fn idle_period(&self) -> Option<IdlePeriod> {
         self.context.idle.period(self.group_count())
     }
 
-    /// Creates an empty replica. [`Group::initialize`] or [`Group::add_learner`] makes it a member.
+    /// Creates an empty replica of `shard`. It becomes a member of a group through
+    /// [`Group::initialize`] or [`Group::add_learner`].
     ///
     /// # Errors
-    /// [`Error::ShardExists`], or what the store says.
+    /// Returns [`Error::ShardExists`] if the replica already exists, and propagates errors from the
+    /// store.
     pub fn create_group(&self, shard: ShardId) -> BoxFuture<'_, Result<Group>> {
         Box::pin(async move {
             let _changing = self.changing.lock().await;
@@ -251,10 +261,11 @@ impl Node {
         })
     }
 
-    /// Stops a group until it is [reopened](Node::reopen_group). Returns when it writes no more.
+    /// Stops a group until it is [reopened](Node::reopen_group). Returns once the group has stopped
+    /// writing to the store.
     ///
     /// # Errors
-    /// [`Error::NoSuchShard`].
+    /// Returns [`Error::NoSuchShard`] if this node has no replica of the shard.
     pub async fn stop_group(&self, shard: ShardId) -> Result<()> {
         let group = self.group(shard)?;
         group.replica().stop().await;
@@ -265,7 +276,8 @@ impl Node {
     /// Restarts a group that has stopped, for example because the disk was full.
     ///
     /// # Errors
-    /// [`Error::NoSuchShard`], [`Error::ShardExists`] if it has not stopped, or what the store says.
+    /// Returns [`Error::NoSuchShard`] if there is no such group and [`Error::ShardExists`] if it is
+    /// still running. Errors from the store are propagated.
     pub async fn reopen_group(&self, shard: ShardId) -> Result<Group> {
         let _changing = self.changing.lock().await;
         let group = self.group(shard)?;
@@ -273,7 +285,8 @@ impl Node {
             return Err(Error::ShardExists { shard });
         }
         self.stop_group(shard).await?;
-        // A store that cannot sync would stop the new group at once.
+        // Check that the store can sync, because otherwise the reopened group would stop again
+        // immediately.
         self.context.syncer.sync().await?;
         self.open(shard)
     }
@@ -286,10 +299,12 @@ impl Node {
         Ok(group)
     }
 
-    /// Stops the group of a shard and deletes its log. The replica must not be a member any more.
+    /// Stops the group of a shard and deletes its log. The replica must no longer be a member of
+    /// the group.
     ///
     /// # Errors
-    /// [`Error::NoSuchShard`], or what the store says.
+    /// Returns [`Error::NoSuchShard`] if there is no such group, and propagates errors from the
+    /// store.
     pub fn remove_group(&self, shard: ShardId) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let _changing = self.changing.lock().await;
@@ -298,7 +313,7 @@ impl Node {
             group.replica().stop().await;
             pledge::renew(group.replica().log.as_ref())?;
             group.replica().log.forget()?;
-            // Last, so that this can be retried if the disk is full.
+            // Unregister the group last, so that the removal can be retried if the disk is full.
             self.groups.lock().remove(&shard);
             Ok(self.context.syncer.sync().await?)
         })
@@ -307,13 +322,14 @@ impl Node {
     /// Asks the node at `address` for its identity.
     ///
     /// # Errors
-    /// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`].
+    /// Returns [`Error::Refused`] if the identity check fails, [`Error::Unreachable`] if no
+    /// connection can be made, and [`Error::Unanswered`] if no response arrives.
     pub fn hello<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Identity>> {
         self.padded_hello(address, 0)
     }
 
-    /// As [`hello`](Node::hello), with so many additional bytes. It uses a connection of its own, so a
-    /// lost packet delays no other request.
+    /// Sends a [`hello`](Node::hello) with `padding` extra bytes. It uses a dedicated connection,
+    /// so that a lost packet does not delay other requests.
     pub fn padded_hello<'a>(
         &'a self,
         address: &'a str,
@@ -327,10 +343,11 @@ impl Node {
         })
     }
 
-    /// Checks that the process at `address` accepts a connection of this node.
+    /// Checks that the process at `address` accepts connections from this node.
     ///
     /// # Errors
-    /// [`Error::Unreachable`], [`Error::Unanswered`].
+    /// Returns [`Error::Unreachable`] if the connection fails and [`Error::Unanswered`] if it times
+    /// out.
     pub fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(connector) = self.context.peers.connector() else { return Ok(()) };
@@ -341,7 +358,8 @@ impl Node {
     }
 
     /// Calls `node` at `address` on a new connection, so that the certificates, the secret and the
-    /// identity are all checked. Returns why that fails, or `None` if the node answers in time.
+    /// identity are all checked. Returns the cause of the failure, or `None` if the node responds
+    /// in time.
     pub fn diagnose<'a>(
         &'a self,
         node: NodeId,
@@ -355,11 +373,11 @@ impl Node {
         })
     }
 
-    /// Sends `body` to another node's [`PeerHandler`], and waits for the answer.
+    /// Sends `body` to another node's [`PeerHandler`] and waits for the response.
     ///
     /// # Errors
-    /// [`Error::Refused`] and [`Error::Unreachable`]: nothing was sent. [`Error::Unanswered`]:
-    /// `body` may have arrived.
+    /// [`Error::Refused`] and [`Error::Unreachable`] mean that nothing was sent. After
+    /// [`Error::Unanswered`], `body` may have been delivered.
     pub fn forward<'a>(
         &'a self,
         node: NodeId,
@@ -383,11 +401,12 @@ impl Node {
         })
     }
 
-    /// Opens a pipe to another node's [`PeerHandler`], which receives `outgoing`. Returns the messages
-    /// of that node.
+    /// Opens a pipe to another node's [`PeerHandler`], which receives `outgoing`. Returns the
+    /// stream of messages from that node.
     ///
     /// # Errors
-    /// As [`forward`](Node::forward); also if the handler refuses.
+    /// Fails for the same reasons as [`forward`](Node::forward), or if the handler rejects the
+    /// pipe.
     pub fn open_pipe<'a>(
         &'a self,
         node: NodeId,
@@ -419,7 +438,7 @@ impl Node {
                 }
             }
             join_all(groups.iter().map(|group| group.replica().stop())).await;
-            // The receivers may be gone.
+            // Ignore send errors, because all receivers may already have been dropped.
             let _ = self.stop.send(true);
             let server = self.server.lock().take();
             if let Some(mut server) = server
@@ -477,7 +496,7 @@ pub(crate) fn serve(
         .max_encoding_message_size(MAX_MESSAGE);
     let router = server.add_service(service);
     let stopped = async move {
-        // An error means that the node is gone.
+        // An error means that the node has been dropped, which should also stop the server.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     };
     let serving = router.serve_with_incoming_shutdown(incoming, stopped);

@@ -1,12 +1,11 @@
 //! Tasks, timers, and a clock that keeps running while the machine is suspended.
 //!
-//! A leader's lease is a span of time. If the machine sleeps, the lease must expire meanwhile: the
-//! other nodes may have elected a new leader. Tokio's clock stops during a suspension, so
-//! [`Moment`] uses `CLOCK_BOOTTIME`, which does not. Timers are still tokio's: a late timer is
-//! harmless.
+//! A leader's lease must expire even while its machine is suspended, because the other nodes may
+//! elect a new leader during that time. Tokio's clock stops during suspension, so [`Moment`] uses
+//! `CLOCK_BOOTTIME`, which does not. Timers still come from tokio, since a late timer is harmless.
 //!
-//! All tasks and blocking calls of this crate start here, so that a simulation can give each node
-//! its own clock and run everything on one thread.
+//! All tasks and blocking calls in this crate are started through this module, so that a simulation
+//! can give each node its own clock and run everything on one thread.
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -28,7 +27,7 @@ impl Moment {
         Moment(clock::monotonic())
     }
 
-    /// Time until this moment; zero if it has passed.
+    /// Returns the time remaining until this instant, or zero if it has passed.
     pub fn remaining(self) -> Duration {
         self.0.saturating_sub(Moment::now().0)
     }
@@ -85,7 +84,7 @@ where
 /// Runs blocking work on another thread.
 ///
 /// # Errors
-/// If it panicked.
+/// Fails if `work` panics.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, tokio::task::JoinError> {
@@ -101,7 +100,7 @@ pub(crate) fn sleep_until(moment: Moment) -> tokio::time::Sleep {
     tokio::time::sleep(timer_span(moment.remaining()))
 }
 
-/// Converts a span of this node's clock to tokio's clock.
+/// Converts a duration on this node's clock to a duration on tokio's clock.
 fn timer_span(span: Duration) -> Duration {
     #[cfg(feature = "simulation")]
     if let Some(host) = Host::current() {
@@ -110,7 +109,7 @@ fn timer_span(span: Duration) -> Duration {
     span
 }
 
-/// A random number; in a simulation, one that the seed determines.
+/// Returns a random number. In a simulation, it is determined by the seed.
 pub(crate) fn random() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(host) = Host::current() {

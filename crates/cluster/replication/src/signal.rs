@@ -1,12 +1,13 @@
-//! Counts changes, and wakes threads that wait for the next one outside of the runtime.
+//! A change counter that can wake threads waiting outside the async runtime.
 
 use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
-/// A waiter reads the [count](Signal::count), checks its condition, and sleeps unless the count
-/// [has changed](Signal::has_changed). In this order, no wake-up is lost.
+/// Notifies waiting threads of changes. To avoid lost wake-ups, a waiter first reads the
+/// [count](Signal::count), then checks its condition, and then sleeps unless the count
+/// [has changed](Signal::has_changed).
 #[derive(Default)]
 pub struct Signal {
     count: AtomicU32,
@@ -15,12 +16,13 @@ pub struct Signal {
 }
 
 impl Signal {
-    /// Sets the function that wakes all waiters, once. It must not block.
+    /// Sets the function that wakes all waiters, which must not block. Only the first call has an
+    /// effect.
     pub fn wake_with(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.wake.set(Box::new(wake));
     }
 
-    /// Called after a change.
+    /// Records a change and wakes any waiters.
     pub fn announce(&self) {
         self.count.fetch_add(1, SeqCst);
         if self.is_awaited.swap(false, SeqCst)
@@ -30,12 +32,13 @@ impl Signal {
         }
     }
 
-    /// The number of changes. It wraps around.
+    /// Returns the number of changes so far, wrapping on overflow.
     pub fn count(&self) -> u32 {
         self.count.load(SeqCst)
     }
 
-    /// Whether the count differs from `seen`. If not, the next change wakes the waiters.
+    /// Returns whether the count differs from `seen`, and arranges for the next change to wake the
+    /// waiters.
     pub fn has_changed(&self, seen: u32) -> bool {
         self.is_awaited.store(true, SeqCst);
         self.count() != seen

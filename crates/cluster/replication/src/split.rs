@@ -1,4 +1,5 @@
-//! Splitting a group: from one log entry on, part of its keys belong to a new group.
+//! Splits a Raft group, so that from a certain log entry onwards, some of its keys belong to a new
+//! group.
 //!
 //! ```text
 //!  group 1   … ──┬── 41 ──┬── 42 ──┬── …          entry 41 moves the keys of shard 22 out,
@@ -6,34 +7,36 @@
 //!  group 22               └ (0) ──┬── 1 ──┬── …   begins with the keys after entry 41
 //! ```
 //!
-//! The entry contains ordinary effects on two reserved keys. So it is replicated, sent in snapshots
-//! and recovered after a crash like any other write.
+//! The split entry consists of ordinary writes to two reserved keys, so it is replicated, included
+//! in snapshots and recovered after a crash like any other write.
 //!
 //! ```text
 //!  \0aryavarth\0split\0<shard>  of that shard: the shards that have what was its own, two bytes each
 //!  \0aryavarth\0born\0<shard>   of that shard: the configuration that it begins with
 //! ```
 //!
-//! Keys of the new group are therefore also in the log of the old one. A scan for the keys of a
-//! shard must read both.
+//! Because no data is moved, keys of the new group also appear in the old group's log. A scan for a
+//! shard's keys must therefore read both logs.
 //!
-//! A node that applies the entry already has the keys of the new group. It creates the new replica
-//! with the configuration from the entry and an empty log after an entry in term 0, the same on
-//! each node. A node that receives a snapshot of the old group instead does not have the keys: its
-//! replica of the new group starts empty and needs a snapshot.
+//! A node that applies the split entry already has the new group's keys. It creates the new replica
+//! with the configuration from the entry and an empty log that follows an entry in term 0, which
+//! gives the same result on every node. A node that instead receives a snapshot of the old group
+//! does not have those keys, so its replica of the new group starts empty and needs a snapshot of
+//! its own.
 //!
 //! # Invariants
-//! - A replica that was created by a split has all writes to its keys that the old group
-//!   acknowledged. Otherwise the replica is created empty; an empty replica can vote but not lead.
-//! - The new replica is on the disk only if the entry is known to be committed there. So no entry
-//!   of the old group from before the split is ever applied over writes of the new group.
-//! - The leader of the old group appends nothing after the entry until it has applied it. This
-//!   leader ensures that; another leader has applied the entry before it accepts writes.
+//! - A replica created by a split contains every write to its keys that the old group acknowledged.
+//!   Otherwise it is created empty, and an empty replica can vote but cannot lead.
+//! - The new replica exists on disk only if the split entry is known to be committed on that node.
+//!   Entries from before the split are therefore never applied over writes of the new group.
+//! - The leader of the old group appends nothing after the split entry until it has applied it. The
+//!   proposing leader enforces this itself, and any later leader applies the entry before it
+//!   accepts writes.
 //! - A node with a replica of the new group never installs a snapshot of the old group from before
-//!   the split, and every replica begins with a snapshot. So no record from before the split
-//!   overwrites a write of the new group.
+//!   the split, and every replica starts from a snapshot. Records from before the split therefore
+//!   never overwrite a write of the new group.
 //! - A snapshot contains all keys that belonged to the group at its base. If the group is split
-//!   while a snapshot is read, the snapshot is aborted.
+//!   while a snapshot is being read, the snapshot is aborted.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -51,20 +54,20 @@ pub use aryavarth_topology::reserved::{
     bookmark_key, born_key, horizon_key, shard_of_split_key as shard_of, split_key,
 };
 
-/// Notified of the shards that a shard here was split into.
+/// A callback that receives the set of shards that have been split off from a local shard.
 pub type Listener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
 
-/// Whether a key belongs to the shard.
+/// A predicate that returns whether a key belongs to a particular shard.
 pub type Keys = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
-/// Returns the keys that a shard has after the given shards were split off it, independent of later
-/// splits that this node knows of.
+/// A function that returns the keys that remain in a shard once the given shards are split off,
+/// ignoring any later splits known to this node.
 pub type Extent = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Keys + Send + Sync>;
 
-/// The shards that were split off `shard`.
+/// Returns the shards that have been split off from `shard`.
 ///
 /// # Errors
-/// If the store cannot be read.
+/// Fails if the store cannot be read.
 pub fn split_off(store: &KvStore, shard: ShardId) -> Result<BTreeSet<ShardId>> {
     Ok(decode(&store.get(split_key(shard))?.unwrap_or_default()))
 }
@@ -75,10 +78,11 @@ pub(crate) fn decode(record: &[u8]) -> BTreeSet<ShardId> {
     numbers.map(ShardId).collect()
 }
 
-/// The effects that split `into` off `shard`. `voters` are the voters of the new group.
+/// Returns the writes that split the new shard `into` off from `shard`, with `voters` as the voters
+/// of the new group.
 ///
 /// # Errors
-/// If the store cannot be read.
+/// Fails if the store cannot be read or `voters` is not a valid configuration.
 pub fn effects(
     store: &KvStore,
     shard: ShardId,
@@ -86,7 +90,7 @@ pub fn effects(
     voters: &[(NodeId, String)],
 ) -> std::result::Result<WriteBatch, Error> {
     let mut all = split_off(store, shard)?;
-    // These shards were split off earlier. The new shard ends where they begin.
+    // The new shard's range ends where the shards that were split off earlier begin.
     let behind: BTreeSet<ShardId> = all.range(into..).copied().filter(|s| *s != into).collect();
     all.insert(into);
     let mut batch = WriteBatch::new();
@@ -105,10 +109,10 @@ pub(crate) fn encode(shards: &BTreeSet<ShardId>) -> Vec<u8> {
     shards.iter().flat_map(|shard| shard.0.to_le_bytes()).collect()
 }
 
-/// Creates the replicas of shards that were split off `shard`.
+/// Creates local replicas for the shards that have been split off from `shard`.
 ///
 /// # Errors
-/// If the store cannot be read, or takes no writes.
+/// Fails if the store cannot be read or is not accepting writes.
 pub(crate) fn make_replicas(
     store: &KvStore,
     shard: ShardId,
@@ -124,8 +128,8 @@ pub(crate) fn make_replicas(
                 store.split_replica(shard, into, &config)?;
             }
         } else if let Ok(Some(_)) = config {
-            // This node had a replica of the new shard and other nodes replaced it, so the keys are
-            // removed.
+            // This node's replica of the new shard has since moved to other nodes, so schedule its
+            // keys for removal.
             store.note_left_behind(into)?;
         }
     }

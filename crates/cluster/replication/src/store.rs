@@ -1,9 +1,10 @@
-//! What the groups need from a node's store, apart from the logs: reading and replacing a shard's
-//! records.
+//! The storage interface that Raft groups need in addition to their logs, namely reading and
+//! replacing a shard's records.
 //!
-//! A snapshot is the stream of a shard's live records. Writes go on while it is read, so it may
-//! contain effects newer than its *base*, the entry that it stands for. That is harmless: effects
-//! are absolute, and the entries after the base are applied over the snapshot in order.
+//! A snapshot is a stream of a shard's live records. Writes continue while it is being read, so it
+//! may contain changes newer than its *base*, the log entry that it represents. This is harmless,
+//! because log entries store resulting values rather than deltas, and the entries after the base
+//! are applied in order on top of the snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,77 +13,81 @@ use aryavarth::{Claim, Error, Fullness, Result, Room, WriteBatch};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
 
-/// A shard's live records, in batches that write them.
+/// An iterator over a shard's live records, grouped into write batches that recreate them.
 pub type Chunks = Box<dyn Iterator<Item = Result<WriteBatch>> + Send>;
 
 /// Reads and replaces the records of a shard. Calls may block on the disk.
 pub trait ShardData: Send + Sync + 'static {
-    /// All live records of `shard`, in chunks of some hundred KiB. A record that changes during the
-    /// export is returned in some state that it had since the call, or not at all.
+    /// Returns all live records of `shard`, in chunks of a few hundred KiB. A record that changes
+    /// during the export is either omitted or returned in any state that it has had since the call.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     fn export(&self, shard: ShardId) -> Result<Chunks>;
 
-    /// The shards that were split off `shard`, by this node's records.
+    /// Returns the shards that have been split off from `shard`, according to this node's records.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     fn split_off(&self, _shard: ShardId) -> Result<BTreeSet<ShardId>> {
         Ok(BTreeSet::new())
     }
 
-    /// Begins to replace the records of `shard`. No entry is applied to the shard until
-    /// [`ShardInstall::finish`] returns or the installation is dropped.
+    /// Starts replacing the records of `shard` with a snapshot. No entry is applied to the shard
+    /// until [`ShardInstall::finish`] returns or the installation is dropped.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>>;
 }
 
-/// A running installation of a snapshot.
+/// A snapshot installation in progress.
 ///
-/// Chunks may be visible at once. If the installation is dropped or the node crashes, written
-/// chunks may stay, but nothing else may have been removed: applying the shard's log again must
-/// lead to the same records.
+/// Chunks may become visible immediately. If the installation is dropped or the node crashes, the
+/// chunks written so far may remain, but nothing else may have been removed, because replaying the
+/// shard's log must still produce the same records.
 pub trait ShardInstall: Send {
-    /// Names the snapshot, before its first chunk. Returns how many of its chunks an earlier
-    /// installation has left here; the next chunk follows them.
+    /// Identifies the snapshot before its first chunk is written. Returns the number of its chunks
+    /// that an earlier attempt has already stored, after which the transfer resumes.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     fn resume(&mut self, snapshot: u64) -> Result<u64>;
 
-    /// # Errors
-    /// If the store takes no writes.
-    fn chunk(&mut self, records: &WriteBatch) -> Result<()>;
-
-    /// Removes all records of the shard that were in no chunk, and resets its log to `base` with
-    /// `config` (see [`EntryLog::reset`]). Durable when it returns.
+    /// Writes the next chunk of the snapshot.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
+    fn chunk(&mut self, records: &WriteBatch) -> Result<()>;
+
+    /// Removes all records of the shard that were not in any chunk, and resets its log to `base`
+    /// with `config` (see [`EntryLog::reset`]). The result is durable when this returns.
+    ///
+    /// # Errors
+    /// Fails if the store is not accepting writes.
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()>;
 }
 
 pub trait NodeStore: ShardData {
-    /// The log of a shard. Created if the shard has none.
+    /// Returns the log of `shard`, creating it if necessary.
     ///
     /// # Errors
-    /// If the store is closed.
+    /// Fails if the store is closed.
     fn log(&self, shard: ShardId) -> Result<Arc<dyn EntryLog>>;
 
     fn shards(&self) -> Vec<ShardId>;
 
-    /// Whether a snapshot of `shard`, taken after `split_off` were split off it, may be installed
-    /// here. Not if this node has a replica that has yet to apply one of these splits: its entries
-    /// from before the split would overwrite newer records. Also not while the keys of such a
-    /// replica are being removed.
+    /// Returns whether this node may install a snapshot of `shard` that was taken after the shards
+    /// in `split_off` were split off.
+    ///
+    /// It may not if it has a replica of another shard within the snapshot's key range, because
+    /// data from before that split would overwrite newer records. The same applies while the keys
+    /// of such a replica are still being removed.
     fn can_install_snapshot(&self, _shard: ShardId, _split_off: &BTreeSet<ShardId>) -> bool {
         true
     }
 
-    /// Whether writes have outrun compaction.
+    /// Returns whether writers should slow down because compaction has fallen behind.
     fn slows_writers(&self) -> bool {
         false
     }
@@ -104,14 +109,14 @@ pub trait NodeStore: ShardData {
         true
     }
 
-    /// The failure after which the store accepts no writes, if any.
+    /// Returns the failure that has stopped the store from accepting writes, if any.
     fn failure(&self) -> Option<Error> {
         None
     }
 
-    /// Makes all earlier writes durable.
+    /// Makes all previous writes durable.
     ///
     /// # Errors
-    /// If it fails; the store is fenced then.
+    /// Fails if the disk cannot be synced, which also fences the store.
     fn sync(&self) -> Result<()>;
 }

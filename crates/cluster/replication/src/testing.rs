@@ -21,12 +21,13 @@ pub struct SimStore {
 }
 
 impl SimStore {
-    /// An empty store with the keys of `shard`.
+    /// Creates an empty store in which all keys belong to `shard`.
     pub fn new(shard: ShardId) -> SimStore {
         SimStore::on(SimDisk::new(), shard)
     }
 
-    /// As `new`, with segments that have room for the states of many groups.
+    /// Creates an empty store like `new`, but with segments large enough to hold the state of many
+    /// groups.
     pub fn for_many_groups(shard: ShardId) -> SimStore {
         SimStore::with(Options::tiny().segment_size(256 << 10), SimDisk::new(), shard)
     }
@@ -42,12 +43,12 @@ impl SimStore {
         SimStore { disk, store, nodes }
     }
 
-    /// The store as a node uses it.
+    /// Returns the store through the interface that a node uses.
     pub fn node_store(&self) -> Arc<dyn NodeStore> {
         Arc::new(self.nodes.clone())
     }
 
-    /// The store after a power failure now.
+    /// Returns the store as it would be recovered after a power failure at this point.
     pub fn crashed(&self, shard: ShardId) -> SimStore {
         let image = self.disk.crashed_image(CrashPlan::LoseUnsynced);
         SimStore::on(image, shard)
@@ -70,7 +71,7 @@ impl SimStore {
         self.disk.bytes_read()
     }
 
-    /// Leaves the store no memory, and evicts all its pages.
+    /// Sets the store's memory budget to zero and evicts all of its cached pages.
     pub fn exceed_memory(&self) {
         self.store.set_memory_budget(0);
         self.disk.evict_pages();

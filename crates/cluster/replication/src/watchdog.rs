@@ -35,10 +35,11 @@ use crate::log::syncer::SLOWEST_DISK;
 use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::Moment;
 
-/// The limit on a node, which is short because another node can take over. It grows with
-/// `cluster-timeout`, but never shrinks, because disks do not get faster with the network.
+/// How long an activity on a cluster node may make no progress before it counts as stalled. The
+/// limit is short because another node can take over. It grows with `cluster-timeout` but never
+/// shrinks, because a faster network does not make disks faster.
 const NODE_LIMIT: Timeout = Timeout::from_secs(3);
-/// The limit on a standalone server.
+/// How long an activity on a standalone server may make no progress before it counts as stalled.
 const STANDALONE_LIMIT: Duration = Duration::from_secs(5);
 /// A stall must be observed in at least this many samples.
 const MIN_SAMPLES: u32 = 6;
@@ -122,7 +123,7 @@ impl Activity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
     pub activity: Activity,
-    /// How long it has made no progress, not counting pauses of the whole process.
+    /// How long the activity has made no progress, excluding pauses of the whole process.
     pub duration: Duration,
 }
 
@@ -134,7 +135,7 @@ impl fmt::Display for Stall {
     }
 }
 
-/// One watched counter.
+/// A progress counter that the watchdog samples.
 struct Watched {
     activity: Activity,
     sample: Box<dyn FnMut() -> Option<u64> + Send>,
@@ -205,14 +206,15 @@ impl Watchdog {
         progress
     }
 
-    /// Stops watching all counters, because their threads are about to end.
+    /// Stops watching all counters, because their threads are about to exit.
     pub fn stop(&self) {
         let mut sampling = self.sampling.lock();
         sampling.watched.clear();
         self.longest_millis.store(0, Ordering::Relaxed);
     }
 
-    /// Gives the disk the time to write this many bytes, in place of any earlier allowance.
+    /// Grants the current sync enough extra time to write `bytes` bytes, replacing any earlier
+    /// allowance.
     pub fn allow_for_sync(&self, bytes: u64) {
         let extra = Duration::from_secs(bytes / SLOWEST_DISK);
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
@@ -293,7 +295,7 @@ impl Watchdog {
         self.longest_without_progress() >= self.limit / 2
     }
 
-    /// Returns the number of stalls since the start.
+    /// Returns the number of stalls since startup.
     pub fn stall_count(&self) -> u64 {
         self.stalls.load(Ordering::Relaxed)
     }
@@ -317,7 +319,8 @@ mod tests {
             Observer { watchdog: Watchdog::for_node(Timing::default()), now: Moment::now() }
         }
 
-        /// Checks regularly for so many seconds, and returns the cause of the stall at the end.
+        /// Runs periodic checks for `seconds` seconds and returns the activity that is stalled at
+        /// the end, if any.
         fn observe(&mut self, seconds: u32) -> Option<Activity> {
             for _ in 0..seconds * 4 {
                 self.now = self.now + INTERVAL;

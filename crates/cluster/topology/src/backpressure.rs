@@ -9,9 +9,10 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// A batch may always have this many effects.
+/// Number of write operations that a batch may always contain, regardless of backpressure.
 const MIN_BATCH: usize = 16;
-/// The longest pause for a narrow link: its measurement may include an outage.
+/// Maximum pause caused by low bandwidth. It is capped because the bandwidth measurement may
+/// include an outage.
 const MAX_LINK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The limits for the writes of a shard whose followers receive or apply entries slowly.
@@ -21,14 +22,15 @@ pub struct Backpressure {
     pub backlog: Duration,
     /// The estimated time that a majority needs to apply one effect.
     pub effect_time: Duration,
-    /// The bytes a second that the followers receive, if that is a limit.
+    /// The rate at which the followers receive data in bytes per second, if bandwidth is a limiting
+    /// factor.
     pub rate: Option<NonZeroU64>,
     /// The backlog at which writes are admitted exactly as fast as they are applied.
     pub target: Duration,
 }
 
 impl Backpressure {
-    /// The number of effects at which a batch takes no more commands.
+    /// Returns the number of write operations at which a batch stops accepting commands.
     pub fn max_batch(self) -> usize {
         ((self.target / 2).div_duration_f64(self.effect_time) as usize).max(MIN_BATCH)
     }
@@ -38,12 +40,12 @@ impl Backpressure {
         self.rate.map_or(u64::MAX, |rate| rate.get().div_ceil(8))
     }
 
-    /// Whether batches need pauses between them.
+    /// Returns whether the writer must pause between batches.
     pub fn needs_pauses(self) -> bool {
         self.rate.is_some() || self.backlog >= self.target / 3
     }
 
-    /// The time from a batch with so many effects and bytes to the next one.
+    /// Returns how long to pause after a batch with the given number of write operations and bytes.
     pub fn pause_after(self, effects: usize, bytes: u64) -> Duration {
         let factor = self.backlog.div_duration_f64(self.target).min(2.0);
         let to_apply = self.effect_time.mul_f64(effects as f64 * factor);
@@ -51,7 +53,7 @@ impl Backpressure {
         to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_pause())
     }
 
-    /// The limit for the pauses of all earlier batches together.
+    /// Returns the upper limit for the accumulated pauses of all earlier batches.
     pub fn max_pause(self) -> Duration {
         self.backlog.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
     }

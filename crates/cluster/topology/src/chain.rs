@@ -3,11 +3,12 @@
 
 use aryavarth::Term;
 
-/// Proposals that were computed from each other. If one is refused, so are all later ones.
+/// A sequence of proposals in which each depends on the previous ones. If one is rejected, all
+/// later ones are rejected too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// The term in which this node leads.
+    /// The leader's term, to which the chain is bound.
     pub term: Term,
-    /// Distinguishes the chains of a term.
+    /// Distinguishes different chains within the same term.
     pub number: u64,
 }

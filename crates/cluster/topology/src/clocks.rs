@@ -1,4 +1,5 @@
-//! Which clocks are right: those of a majority, if they agree.
+//! Derives a trustworthy time from several clocks by finding a majority that agree and ignoring the
+//! outliers.
 //!
 //! ```text
 //!        −1 day                       0  ·· ·  +0.2 s                    +3 h
@@ -6,11 +7,12 @@
 //!        wrong                    they agree: their median counts        wrong
 //! ```
 
-/// Maximum difference of clocks that agree, in milliseconds.
+/// Two clocks agree if they differ by at most this many milliseconds.
 pub const CLOCK_TOLERANCE: u64 = 1_000;
 
-/// The median of the readings that agree, if these are more than half of `clocks`. Readings are
-/// milliseconds from a common origin. Some clocks may be missing.
+/// Returns the median of the largest group of agreeing readings, provided that the group is a
+/// majority of all `clocks`. Readings are in milliseconds from a common origin, and some clocks may
+/// have no reading.
 pub fn majority_time(readings: &[i64], clocks: usize) -> Option<i64> {
     let mut sorted = readings.to_vec();
     sorted.sort_unstable();
@@ -18,8 +20,8 @@ pub fn majority_time(readings: &[i64], clocks: usize) -> Option<i64> {
         let rest = &sorted[first..];
         &rest[..rest.partition_point(|reading| reading.abs_diff(rest[0]) <= CLOCK_TOLERANCE)]
     };
-    // Of several groups of the same size, the earliest: a key that expires late does less harm than
-    // one that expires early.
+    // Break ties in favor of the earliest group, because expiring a key late does less harm than
+    // expiring it early.
     let largest = (0..sorted.len()).map(agreeing).rev().max_by_key(|group| group.len())?;
     (2 * largest.len() > clocks).then(|| largest[(largest.len() - 1) / 2])
 }

@@ -1,25 +1,27 @@
-//! The databases of `SELECT`. Each is a keyspace of the store.
+//! The numbered databases that clients choose with `SELECT`. Each one is stored as a separate
+//! keyspace.
 
 use std::fmt;
 
 use aryavarth::KeyspaceNumber;
 
-/// Number of databases in a cluster. The log entries of a shard contain the number of the keyspace,
-/// so all nodes must have the same keyspaces.
+/// Number of databases in a cluster. It is fixed because Raft log entries refer to keyspaces by
+/// number, so all nodes must have the same ones.
 pub const CLUSTERED_DATABASES: u16 = 16;
 
-/// The ordered keyspace with the elements of large collections. All databases share it.
+/// The ordered keyspace that holds the elements of large collections for all databases.
 pub const ELEMENTS: FixedKeyspace =
     FixedKeyspace { number: KeyspaceNumber((1 << 14) - 1), name: "elements" };
 
-/// The ordered keyspace with the change streams of all shards. It has only [reserved](crate::reserved) keys.
+/// The ordered keyspace that holds the change streams of all shards. It contains only
+/// [reserved](crate::reserved) keys.
 pub const CHANGES: FixedKeyspace =
     FixedKeyspace { number: KeyspaceNumber((1 << 14) - 2), name: "changes" };
 
-/// The bit in the numbers of staged databases and of their keyspaces.
+/// The bit that marks a database or keyspace number as staged.
 const STAGED: u16 = 1 << 15;
 
-/// Whether a keyspace is that of a [staged](Database::staged) database.
+/// Returns whether a keyspace belongs to a [staged](Database::staged) database.
 #[inline]
 pub fn is_staged(keyspace: KeyspaceNumber) -> bool {
     Database(keyspace.0).is_staged()
@@ -28,13 +30,13 @@ pub fn is_staged(keyspace: KeyspaceNumber) -> bool {
 /// A keyspace with the same number and name in every store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedKeyspace {
-    /// Its number.
+    /// The keyspace's number, which is the same in every store.
     pub number: KeyspaceNumber,
-    /// Its name.
+    /// The keyspace's name, which is the same in every store.
     pub name: &'static str,
 }
 
-/// The number of a database.
+/// A database number, as passed to `SELECT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Database(pub u16);
 
@@ -42,12 +44,14 @@ impl Database {
     /// The database that a client uses until it selects another one.
     pub const FIRST: Database = Database(0);
 
-    /// The twin of this database, in which new data is loaded beside the old. No client can select it.
+    /// Returns this database's staging counterpart, into which replacement data is loaded while the
+    /// old data stays in place. Clients cannot select it.
     pub fn staged(self) -> Database {
         Database(self.0 | STAGED)
     }
 
-    /// The database of which this is the [staged](Database::staged) twin, or else this one.
+    /// Returns the live database that corresponds to a [staged](Database::staged) one. A live
+    /// database is returned unchanged.
     pub fn unstaged(self) -> Database {
         Database(self.0 & !STAGED)
     }
@@ -57,18 +61,19 @@ impl Database {
         self.0 & STAGED != 0
     }
 
-    /// The database that `SELECT` of `number` chooses in this one. A staged database is never left.
+    /// Returns the database that `SELECT number` switches to from this one. From a staged database,
+    /// the result is also staged.
     pub fn select(self, number: Database) -> Database {
         Database(number.0 | self.0 & STAGED)
     }
 
-    /// The staged database that has the keyspace with this name.
+    /// Returns the staged database whose keyspace has the given name, if any.
     pub fn staged_with_name(name: &str) -> Option<Database> {
         let database = Database(name.strip_prefix("staged-db")?.parse().ok()?).staged();
         (database.keyspace_name() == name).then_some(database)
     }
 
-    /// The name of its keyspace.
+    /// Returns the name of the keyspace that stores this database.
     pub fn keyspace_name(self) -> String {
         match self {
             Database::FIRST => "default".to_owned(),
@@ -77,7 +82,8 @@ impl Database {
         }
     }
 
-    /// The number of its keyspace on every node of a cluster.
+    /// Returns the number of this database's keyspace, which is the same on every node of a
+    /// cluster.
     pub fn keyspace_number(self) -> KeyspaceNumber {
         KeyspaceNumber(self.0)
     }

@@ -1,4 +1,4 @@
-//! Batches of writes as bytes, between nodes.
+//! The binary encoding of write batches that are sent between nodes.
 //!
 //! ```text
 //!  each effect:  kind u8 · key length u32 · key                                        0 remove
@@ -6,10 +6,10 @@
 //!                kind u8 · key length u32 · value length u32 · until u64 · key · value   2 set, expires
 //! ```
 //!
-//! Outside of the default keyspace, bit 7 of `kind` is set, and the keyspace's number u16 follows
-//! it. Bits 2 to 5 are the tag of the value.
+//! For any keyspace other than the default, bit 7 of `kind` is set and is followed by the keyspace
+//! number as a `u16`. Bits 2 to 5 of `kind` hold the value's tag.
 //!
-//! Numbers are little-endian; `until` is in milliseconds since 1970.
+//! Integers are little-endian, and `until` is a Unix timestamp in milliseconds.
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth::{Effect, KeyspaceNumber, Operation, UnixMillis, ValueTag, WriteBatch};
@@ -75,8 +75,10 @@ fn length32(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("the engine's limits are below 4 GiB")
 }
 
+/// Decodes a batch of writes.
+///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the input is truncated or is not a valid encoding.
 pub fn decode(bytes: &[u8]) -> Result<WriteBatch, Malformed> {
     let mut batch = WriteBatch::new();
     let mut rest = bytes;

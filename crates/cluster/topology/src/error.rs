@@ -1,5 +1,5 @@
-//! The error of this crate: a refused change, or malformed bytes. Each variant shows the caller
-//! what to do next.
+//! Errors for rejected topology changes and malformed input. Each variant tells the caller what to
+//! do next.
 
 use crate::mode::{Mode, group_name};
 use crate::node::{Address, NodeId, NodeState};
@@ -8,7 +8,8 @@ use crate::version::ClusterVersion;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a change was refused or bytes could not be decoded. A refused change has no effect.
+/// The reason why a change was rejected or input could not be decoded. A rejected change has no
+/// effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -27,8 +28,8 @@ pub enum Error {
     UnknownNode { node: NodeId },
     #[error("node {node} was removed from the cluster; let it join again with a new directory")]
     NodeRemoved { node: NodeId },
-    /// The node id belongs to another directory: the disk was emptied or replaced, or two nodes have
-    /// the same id.
+    /// The node id is registered to a different data directory. Either the disk was wiped or
+    /// replaced, or two nodes share an id.
     #[error(
         "node {node} has joined with another directory than this; let this one join as a new \
          node, and remove node {node} if its directory is lost"
@@ -45,7 +46,7 @@ pub enum Error {
     ForbiddenState { node: NodeId, from: NodeState, to: NodeState },
     #[error("node {node} is {state}; drain it before it is removed")]
     NotLeaving { node: NodeId, state: NodeState },
-    /// Draining the node would leave a group with fewer copies.
+    /// Draining the node would leave a Raft group with fewer replicas.
     #[error(
         "without node {node} {} would have {left} {} instead of {now}: add a node first, or say \
          FORCE (--force); if the node is dead, remove it as LOST (--lost)",
@@ -57,13 +58,14 @@ pub enum Error {
     NodeInUse { node: NodeId, shard: ShardId },
     #[error("there is no shard {shard}")]
     UnknownShard { shard: ShardId },
-    /// The shard does not own the slots of the new shard. The topology may have changed.
+    /// The shard to be split does not own the new shard's slots, possibly because the topology has
+    /// changed.
     #[error("shard {shard} cannot be split at shard {into}: it does not own those slots")]
     ImpossibleSplit { shard: ShardId, into: ShardId },
-    /// Another move of the shard is running.
+    /// Another replica move is already in progress for this shard.
     #[error("another move of {} is running; wait, or abort that move", group_name(*.shard))]
     MoveRunning { shard: ShardId },
-    /// The move to finish or abort is not running.
+    /// The replica move to be finished or aborted is not in progress.
     #[error("this move of {} is not running", group_name(*.shard))]
     NoSuchMove { shard: ShardId },
     #[error("this move of {} is not possible: {reason}", group_name(*.shard))]
@@ -86,12 +88,13 @@ pub enum Error {
     Invalid { rule: String },
     #[error("{what} has version {found}, written by a newer release; use that release")]
     NewerVersion { what: &'static str, found: u8 },
-    /// The bytes are malformed. Ask another node for them.
+    /// The encoded data is malformed and should be fetched from another node.
     #[error("{what} can't be read at byte {offset}: {detail}")]
     Malformed { what: &'static str, offset: usize, detail: &'static str },
 }
 
-/// The groups that lose copies: all shards lose the same number.
+/// Names what would lose replicas, for an error message. A data shard is reported as "each shard",
+/// because all shards lose the same number.
 fn losing(shard: ShardId) -> &'static str {
     let sharded = if shard == META_GROUP { "the meta group" } else { "each shard" };
     Mode::of_process().choose(sharded, "the server")

@@ -16,22 +16,23 @@ use crate::topology::Change;
 
 static MODE_OF_PROCESS: OnceLock<Mode> = OnceLock::new();
 
-/// The setting of the topology that marks a replicated server.
+/// Name of the topology setting that marks a cluster as a replicated server.
 pub(crate) const REPLICATED_SETTING: &str = "replicated";
 
-/// How clients see a cluster.
+/// Whether a cluster presents itself to clients as a Redis Cluster or as a single server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// As a Redis Cluster: keys have slots, and the slots are spread over shards.
+    /// Behaves like Redis Cluster: keys hash to slots, which are distributed across shards.
     #[default]
     Sharded,
-    /// As a single Redis: one shard has all keys, and is never split.
+    /// Behaves like a single Redis: one shard holds all keys and is never split.
     Replicated,
 }
 
 impl Mode {
-    /// Returns the mode in which this process words its log and its errors. It is `Sharded` unless it was set.
+    /// Returns the mode that determines the wording of this process's logs and errors. Defaults to
+    /// `Sharded`.
     pub fn of_process() -> Mode {
         MODE_OF_PROCESS.get().copied().unwrap_or_default()
     }
@@ -41,7 +42,7 @@ impl Mode {
         MODE_OF_PROCESS.get_or_init(|| self);
     }
 
-    /// Returns the argument that belongs to this mode.
+    /// Returns either `sharded` or `replicated`, depending on the mode.
     pub fn choose<T>(self, sharded: T, replicated: T) -> T {
         match self {
             Mode::Sharded => sharded,
@@ -63,7 +64,7 @@ impl Mode {
         self == Mode::Sharded || shard != META_GROUP
     }
 
-    /// The change that gives a topology this mode.
+    /// Returns the topology change that switches a cluster to this mode.
     pub fn change(self) -> Change {
         let value = (self == Mode::Replicated).then(|| "yes".to_owned());
         Change::SetSetting { name: REPLICATED_SETTING.to_owned(), value }

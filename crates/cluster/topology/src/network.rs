@@ -1,9 +1,9 @@
-//! Groups addresses that one party controls.
+//! Groups IP addresses that are likely to be controlled by the same party.
 
 use std::net::IpAddr;
 
-/// The network of an address that one party usually controls as a whole: an IPv4 address by itself, or the 2^64 IPv6
-/// addresses with the same first half.
+/// Returns the network that a single party typically controls: the address itself for IPv4, or its
+/// /64 prefix for IPv6.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),

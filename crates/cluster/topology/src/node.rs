@@ -1,4 +1,4 @@
-//! Nodes: ids, addresses, zones and states.
+//! Node identities, addresses, zones and lifecycle states.
 //!
 //! ```text
 //!            first heartbeat      drain
@@ -9,10 +9,10 @@
 //! ```
 //!
 //! # Invariants
-//! - A [`NodeId`] is used once. An emptied directory becomes a new node.
-//! - An [`Incarnation`] is drawn at random when a directory joins, and is stored in it. So another
-//!   directory with the same node id is detected.
-//! - Addresses and zones contain no character that would break a line of `CLUSTER NODES`.
+//! - A [`NodeId`] is never reused. A node whose directory was wiped rejoins as a new node.
+//! - An [`Incarnation`] is chosen at random when a node joins, and is stored in its data directory.
+//!   This detects a different directory that claims the same node id.
+//! - Addresses and zones contain no characters that would break a line of `CLUSTER NODES`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +20,7 @@ use std::str::FromStr;
 
 use crate::error::{Error, Result};
 
-/// Increases with each new node, and is never used again.
+/// Identifies a node within a cluster. Ids are assigned in increasing order and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -36,14 +36,14 @@ pub struct ClusterId(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeState {
-    /// It has an id, but has not sent a heartbeat yet.
+    /// The node has been assigned an id but has not sent a heartbeat yet.
     Joining,
-    /// It can have replicas.
+    /// The node is a full member and can hold replicas.
     Active,
-    /// It works, but its replicas move to other nodes.
+    /// The node is still running, but its replicas are being moved to other nodes.
     Draining,
-    /// It was offline for too long, so other nodes take its replicas. It may return while no node
-    /// could.
+    /// The node has been offline for too long, so its replicas are rebuilt elsewhere. It may return
+    /// as long as no other node could take its place.
     Gone,
 }
 
@@ -51,12 +51,12 @@ pub enum NodeState {
 pub struct Node {
     pub id: NodeId,
     pub incarnation: Incarnation,
-    /// The address for clients.
+    /// The address on which the node accepts client connections.
     pub client: Address,
-    /// The address for other nodes.
+    /// The address on which the node accepts connections from other nodes.
     pub peer: Address,
     pub state: NodeState,
-    /// `None`: a zone of its own.
+    /// The node's failure domain. If `None`, the node is treated as a zone of its own.
     pub zone: Option<Zone>,
 }
 
@@ -67,23 +67,24 @@ pub struct Address {
     port: u16,
 }
 
-/// Nodes in a zone tend to fail together: a rack, a power line, a data centre.
+/// A failure domain: a group of nodes that tend to fail together, such as a rack, a power circuit
+/// or a data center.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zone(String);
 
-/// The 40 hexadecimal digits by which clients of Redis Cluster know a node.
+/// The identifier by which Redis Cluster clients know a node, displayed as 40 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName([u8; 20]);
 
 impl Node {
-    /// Whether there is a zone, and the node is in it.
+    /// Returns whether the node is in `zone`. Always returns `false` if `zone` is `None`.
     pub(crate) fn is_in(&self, zone: Option<&Zone>) -> bool {
         zone.is_some() && self.zone.as_ref() == zone
     }
 }
 
 impl NodeState {
-    /// Whether a node may change from this state to `to`.
+    /// Returns whether a node may transition from this state to `to`.
     pub fn may_become(self, to: NodeState) -> bool {
         use NodeState::*;
         matches!(
@@ -97,11 +98,13 @@ impl NodeState {
 }
 
 impl Address {
-    /// The longest host name in the domain name system.
+    /// Maximum length of a host name in bytes, as limited by DNS.
     pub const MAX_HOST: usize = 253;
 
+    /// Creates an address from a host and a port.
+    ///
     /// # Errors
-    /// [`Error::Address`] if the host is malformed or the port is 0.
+    /// Returns [`Error::Address`] if the host is malformed or the port is 0.
     pub fn new(host: &str, port: u16) -> Result<Address> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
         let good = (1..=Self::MAX_HOST).contains(&host.len()) && host.bytes().all(allowed);
@@ -111,7 +114,7 @@ impl Address {
         }
     }
 
-    /// Without the brackets of an IPv6 address.
+    /// Returns the host name or IP address. An IPv6 address is returned without brackets.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -146,13 +149,14 @@ impl fmt::Display for Address {
 }
 
 impl Zone {
-    /// The longest label, in bytes.
+    /// Maximum length of a zone label, in bytes.
     pub const MAX_LENGTH: usize = 64;
 
-    /// A zone by its label.
+    /// Creates a zone with the given label.
     ///
     /// # Errors
-    /// [`Error::Text`] unless it is 1 to 64 letters, digits, dots, dashes and underscores.
+    /// Returns [`Error::Text`] unless the label consists of 1 to 64 letters, digits, dots, dashes
+    /// and underscores.
     pub fn new(label: &str) -> Result<Zone> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         match (1..=Self::MAX_LENGTH).contains(&label.len()) && label.bytes().all(allowed) {
@@ -171,9 +175,9 @@ impl Zone {
 }
 
 impl NodeName {
-    /// Unique within a cluster.
+    /// Derives a node's name from the cluster and node ids. The name is unique within the cluster.
     pub fn of(cluster: ClusterId, node: NodeId) -> NodeName {
-        // `mix` is a bijection, so the first eight bytes are unique already.
+        // `mix` is a bijection, so the first eight bytes alone guarantee uniqueness.
         let first = mix(node.0 ^ mix(cluster.0));
         let second = mix(first ^ cluster.0);
         let third = mix(second ^ node.0);
@@ -185,7 +189,7 @@ impl NodeName {
     }
 }
 
-/// The finaliser of SplitMix64: each bit of the result depends on all of the argument.
+/// Applies the SplitMix64 finalizer, in which every output bit depends on every input bit.
 fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -274,7 +278,7 @@ mod tests {
         }
     }
 
-    /// Clients remember these names, so they must never change.
+    /// Clients cache node names, so their derivation must never change.
     #[test]
     fn names_never_change() {
         let name = |cluster, node| NodeName::of(ClusterId(cluster), NodeId(node)).to_string();

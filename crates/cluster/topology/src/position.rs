@@ -2,12 +2,13 @@
 
 use std::fmt::{self, Display};
 
-/// The position of a change, written like the id of an entry of a Redis stream: `1798265371204-3`.
+/// The position of a change in a change stream, written like a Redis stream id: `1798265371204-3`.
 ///
-/// Changes are numbered from 1. The number 0 stands for the moment before all changes of a millisecond.
+/// Changes are numbered from 1. Number 0 denotes the point just before all changes in that
+/// millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// Milliseconds since 1970.
+    /// Unix timestamp in milliseconds.
     pub time: u64,
     pub number: u64,
 }
@@ -15,7 +16,7 @@ pub struct Position {
 impl Position {
     pub const ZERO: Position = Position { time: 0, number: 0 };
 
-    /// `time-number`, or only `time`.
+    /// Parses a position of the form `time-number`. A bare `time` means number 0.
     pub fn parse(text: &[u8]) -> Option<Position> {
         let text = str::from_utf8(text).ok()?;
         let (time, number) = text.split_once('-').unwrap_or((text, "0"));
@@ -26,7 +27,7 @@ impl Position {
         self.number == 0
     }
 
-    /// Bytes with the order of the positions.
+    /// Encodes the position so that byte order matches position order.
     pub fn encode(self) -> [u8; 16] {
         (u128::from(self.time) << 64 | u128::from(self.number)).to_be_bytes()
     }

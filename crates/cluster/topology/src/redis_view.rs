@@ -1,4 +1,4 @@
-//! The cluster as clients of Redis Cluster see it.
+//! Presents the cluster in the form that Redis Cluster clients expect.
 //!
 //! ```text
 //!  shard 3: leader b, voters a b c   ─▶   CLUSTER SLOTS    10923–16383: b
@@ -6,9 +6,10 @@
 //!                                    ─▶   CLUSTER NODES    … b … master … 10923-16383
 //! ```
 //!
-//! In Redis Cluster a node is either a master or the replica of one master, and clients keep one role
-//! for each address. Here a node leads some shards and follows in others. So every node is a master of
-//! the slots that it leads, and followers are not listed. All answers come from [`RedisView::slots`].
+//! In Redis Cluster, a node is either a master or a replica of one master, and clients assume a
+//! single role per address. An Aryavarth node, however, leads some shards and follows others. Every
+//! node is therefore reported as the master of the slots that it leads, and followers are not
+//! listed. All replies are derived from [`RedisView::slots`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -20,33 +21,33 @@ use crate::shards::ShardId;
 use crate::slot::Slot;
 use crate::topology::{Replicas, Topology};
 
-/// The state of the cluster, as one node knows it.
+/// One node's knowledge of the cluster, from which the Redis `CLUSTER` replies are built.
 #[derive(Clone, Copy, Debug)]
 pub struct RedisView<'v> {
     pub topology: &'v Topology,
-    /// The known leaders.
+    /// The current leader of each shard, where known.
     pub leaders: &'v BTreeMap<ShardId, NodeId>,
-    /// A missing node counts as reachable.
+    /// The reachability of each node. Nodes that are not listed count as reachable.
     pub nodes: &'v BTreeMap<NodeId, Reachability>,
     /// Shards that are known to be unavailable.
     pub outages: &'v BTreeMap<ShardId, Outage>,
-    /// The node that answers.
+    /// The local node, which is producing the reply.
     pub myself: NodeId,
 }
 
 /// Why a shard is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
-    /// It is electing a leader: its slots count as `pfail`.
+    /// The shard is electing a leader. Its slots are reported as `pfail`.
     Electing,
-    /// A majority of its replicas is missing: its slots count as `fail`.
+    /// The shard has lost its quorum. Its slots are reported as `fail`.
     NoMajority,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotsEntry<'v> {
     pub slots: RangeInclusive<u16>,
-    /// The leader, or a likely next leader.
+    /// The leader for these slots or, if none is known, a likely successor.
     pub master: Endpoint<'v>,
 }
 
@@ -58,7 +59,7 @@ pub struct Endpoint<'v> {
     pub port: u16,
 }
 
-/// A shard in the sense of Redis: a master with all its slots.
+/// A shard as Redis defines it: one master and all the slots that it serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardEntry<'v> {
     pub slots: Vec<RangeInclusive<u16>>,
@@ -67,10 +68,12 @@ pub struct ShardEntry<'v> {
 }
 
 impl<'v> RedisView<'v> {
-    /// The answer of `CLUSTER SLOTS`, in ascending order. Adjacent ranges of a node are merged.
+    /// Returns the entries of `CLUSTER SLOTS` in ascending order, merging adjacent ranges that have
+    /// the same master.
     ///
-    /// A shard without a known leader is listed too, because clients refuse a map with gaps. Its
-    /// master is a voter, which answers with the cause.
+    /// Shards without a known leader are included, because clients reject a slot map with gaps. One
+    /// of the shard's voters is listed as its master, and will reply to requests with the reason
+    /// for the outage.
     pub fn slots(&self) -> Vec<SlotsEntry<'v>> {
         let entry = |(shard, group): (ShardId, &'v Replicas)| {
             let slots = self.topology.shards().slots_of(shard)?;
@@ -89,7 +92,7 @@ impl<'v> RedisView<'v> {
         entries
     }
 
-    /// The answer of `CLUSTER SHARDS`: an entry for each node, also if it has no slots.
+    /// Returns the entries of `CLUSTER SHARDS`: one per node, including nodes without slots.
     pub fn shards(&self) -> Vec<ShardEntry<'v>> {
         let all = self.slots();
         let entry = |node: &Node| {
@@ -101,12 +104,12 @@ impl<'v> RedisView<'v> {
         self.topology.nodes().filter_map(entry).collect()
     }
 
-    /// The answer of `CLUSTER NODES`: a line for each node.
+    /// Returns the text of `CLUSTER NODES`, with one line per node.
     pub fn nodes_text(&self) -> String {
         self.shards().iter().filter_map(|entry| self.line(entry)).map(|line| line + "\n").collect()
     }
 
-    /// The answer of `CLUSTER INFO`.
+    /// Returns the text of `CLUSTER INFO`.
     pub fn info_text(&self) -> String {
         let shards = self.topology.shards();
         let slots = |outage: Option<Outage>| -> usize {
@@ -137,7 +140,7 @@ impl<'v> RedisView<'v> {
         )
     }
 
-    /// One line of `CLUSTER NODES`, without line end.
+    /// Formats one line of `CLUSTER NODES`, without a trailing newline.
     fn line(&self, entry: &ShardEntry<'_>) -> Option<String> {
         let Endpoint { id, name, .. } = entry.master;
         let node = self.topology.node(id)?;
@@ -164,7 +167,8 @@ impl<'v> RedisView<'v> {
         ))
     }
 
-    /// The node that clients are sent to: the leader, otherwise a reachable voter, otherwise any voter.
+    /// Returns the node that clients should contact for a shard: its leader, or else a reachable
+    /// voter, or else any voter.
     fn master(&self, shard: ShardId, group: &Replicas) -> Option<NodeId> {
         let voters = || group.voters.iter().copied();
         let leader =
@@ -182,7 +186,7 @@ impl<'v> RedisView<'v> {
         self.topology.node(id).is_some_and(|node| self.health(node) == Reachability::Reachable)
     }
 
-    /// Why a shard is unavailable, if it is: it needs a leader and a majority.
+    /// Returns why a shard is unavailable, or `None` if it has both a leader and a quorum.
     fn outage(&self, shard: ShardId) -> Option<Outage> {
         let group = self.topology.replicas(shard)?;
         let reachable = group.voters.iter().filter(|id| self.is_reachable(**id)).count();

@@ -1,16 +1,17 @@
-//! The phases of a replacement of all data. The first word of its [mark](crate::reserved::REPLACEMENT) names the phase.
+//! The phases of replacing all of a server's data. The current phase is stored as the first word of
+//! the [replacement marker](crate::reserved::REPLACEMENT).
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The staged databases are emptied.
+    /// The staged databases are being emptied.
     Preparing,
-    /// The new data is loaded into the staged databases.
+    /// The new data is being loaded into the staged databases.
     Staging,
-    /// The new data is committed, and the old keys are removed.
+    /// The replacement has committed, and the old keys are being deleted.
     Removing,
-    /// The staged keys are moved to the databases.
+    /// The staged keys are being moved into the live databases.
     Moving,
-    /// The replacement has failed, and the staged keys are removed.
+    /// The replacement has failed, and the staged keys are being deleted.
     Discarding,
 }
 
@@ -33,7 +34,8 @@ impl Phase {
         }
     }
 
-    /// Whether the databases have neither all old data nor all new data.
+    /// Returns whether the replacement has committed but not finished, so that the live databases
+    /// hold neither the complete old data nor the complete new data.
     pub fn is_committed(self) -> bool {
         matches!(self, Phase::Removing | Phase::Moving)
     }

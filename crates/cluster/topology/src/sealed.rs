@@ -1,5 +1,6 @@
-//! A collection in its stored form as a payload for `RESTORE`, so that `import` need not convert it.
-//! A block with length and checksum follows the magic bytes.
+//! A `RESTORE` payload that carries a collection in its native storage encoding, so that `import`
+//! does not have to convert it to the Redis format. The payload consists of magic bytes followed by
+//! a checksummed block:
 //!
 //! ```text
 //!  ┌ length u32 ┐┌ CRC-32C u32 ┐┌ effects, of this length ┐      little-endian
@@ -12,7 +13,7 @@ use aryavarth::{Effect, KeyspaceNumber, Operation, ValueTag, WriteBatch};
 
 use crate::effects;
 
-/// Length of the header in bytes.
+/// Size in bytes of the block header, which holds the length and the checksum.
 const HEADER: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,20 +36,22 @@ fn encode<'o>(operations: impl Iterator<Item = Operation<'o>>) -> Vec<u8> {
     block
 }
 
-/// First bytes of a value for `RESTORE`. No payload of Redis begins with them.
+/// Magic prefix that identifies a native `RESTORE` payload. No Redis payload starts with these
+/// bytes.
 const VALUE_MAGIC: &[u8] = b"aryavarth\0";
 
-/// A stored value as a payload for `RESTORE`, without its expiry. A block follows the magic bytes.
+/// Wraps a stored value in a native `RESTORE` payload. The key's expiry is not included.
 pub fn seal_value(key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
     let effect = Effect::Set { value, tag, expires_at: None };
     let operation = Operation { keyspace: KeyspaceNumber::DEFAULT, key, effect };
     [VALUE_MAGIC, &encode(std::iter::once(operation))].concat()
 }
 
-/// The value in a payload, with its tag. `None` if the payload was not made by [`seal_value`].
+/// Extracts the tag and value from a payload. Returns `None` if the payload was not produced by
+/// [`seal_value`].
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the payload has the magic prefix but is truncated or corrupt.
 pub fn open_value(payload: &[u8]) -> Option<Result<(ValueTag, Vec<u8>), Malformed>> {
     let batch = decode(payload.strip_prefix(VALUE_MAGIC)?);
     Some(batch.and_then(|batch| {
@@ -60,15 +63,15 @@ pub fn open_value(payload: &[u8]) -> Option<Result<(ValueTag, Vec<u8>), Malforme
     }))
 }
 
-/// The number of bytes after a header.
+/// Reads the length of a block's body from its header.
 fn length(header: [u8; HEADER]) -> u32 {
     u32::from_le_bytes([header[0], header[1], header[2], header[3]])
 }
 
-/// The effects of a block, including its header.
+/// Verifies and decodes a block, which must include its header.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the length, checksum or contents are invalid.
 fn decode(block: &[u8]) -> Result<WriteBatch, Malformed> {
     let (header, effects) = block.split_first_chunk::<HEADER>().ok_or(Malformed::Length)?;
     if usize::try_from(length(*header)) != Ok(effects.len()) {

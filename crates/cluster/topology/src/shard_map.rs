@@ -1,4 +1,4 @@
-//! The shards that exist, and the slots that each of them owns.
+//! Tracks which shards exist and which slots each one owns.
 //!
 //! ```text
 //!  number   1      2      3      4      5      6      7      8       ranges of slots, all alike
@@ -6,15 +6,16 @@
 //!  slots    1 owns 1 2 3         4 owns 4 5    6 owns 6 7 8
 //! ```
 //!
-//! The slots are divided into as many equal ranges as there may ever be shards. A shard that is
-//! *open* owns the range of its number and all ranges up to the next open shard. A growing cluster
-//! begins with shard 1 alone. Splitting a shard opens a number within its ranges, which takes over
-//! from there on. So the number of a shard determines where it begins, and a range only
-//! ever moves to a shard with a higher number.
+//! The slots are divided into equal, numbered ranges, one for every shard that could ever exist. A
+//! shard that exists is called *open*. It owns the range with its own number and all following
+//! ranges up to the next open shard. A growing cluster starts with only shard 1. Splitting a shard
+//! opens a number inside its ranges, and the new shard takes over from that range onward. A shard's
+//! number therefore determines its first slot, and a range only ever moves to a higher-numbered
+//! shard.
 //!
 //! # Invariants
-//! - Every slot has exactly one shard, and shard 1 is open.
-//! - A shard that is open stays open.
+//! - Every slot belongs to exactly one shard, and shard 1 is always open.
+//! - Once opened, a shard stays open.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -24,34 +25,35 @@ use crate::slot::Slot;
 
 const WORDS: usize = ShardCount::MAX.get() as usize / u64::BITS as usize;
 
-/// Whether the number of shards grows.
+/// Whether a cluster has a fixed number of shards or adds them as it grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharding {
-    /// All shards exist from the beginning.
+    /// All shards are created when the cluster is bootstrapped.
     Fixed(ShardCount),
-    /// The cluster begins with one shard, which is split as nodes, data and load grow, up to this number.
+    /// The cluster starts with one shard and splits shards as nodes, data and load grow, up to this
+    /// maximum.
     Growing(ShardCount),
 }
 
-/// The shards with data, and their slots.
+/// The set of existing data shards, which determines the owner of every slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ShardMap {
     sharding: Sharding,
-    /// One bit for each number, beginning with shard 1.
+    /// Bitmap of the shards that exist, in which bit 0 represents shard 1.
     open: [u64; WORDS],
 }
 
 impl Sharding {
     pub const DEFAULT: Sharding = Sharding::Growing(ShardCount::MAX);
 
-    /// The maximum number of shards.
+    /// Returns the maximum number of shards.
     pub fn most(self) -> ShardCount {
         match self {
             Sharding::Fixed(count) | Sharding::Growing(count) => count,
         }
     }
 
-    /// The shards of a new cluster.
+    /// Returns the initial shard map for a new cluster.
     pub fn first(self) -> ShardMap {
         let mut map = ShardMap { sharding: self, open: [0; WORDS] };
         match self {
@@ -63,7 +65,7 @@ impl Sharding {
 }
 
 impl ShardMap {
-    /// The maximum number of shards.
+    /// Returns the maximum number of shards.
     pub fn most(&self) -> ShardCount {
         self.sharding.most()
     }
@@ -72,10 +74,11 @@ impl ShardMap {
         self.sharding
     }
 
-    /// Opens a shard, which takes its slots from the one before it. Returns whether it was closed.
+    /// Creates a shard, which takes its slots from the preceding one. Returns `false` if it already
+    /// existed.
     ///
     /// # Panics
-    /// If the number is not between 1 and the maximum.
+    /// Panics if the shard number is not between 1 and the maximum.
     pub fn open(&mut self, shard: ShardId) -> bool {
         assert!((1..=self.most().get()).contains(&shard.0), "there is no shard {shard}");
         let (word, bit) = place(shard);
@@ -93,13 +96,13 @@ impl ShardMap {
         self.open.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Ordered by their slots.
+    /// Iterates over the existing data shards in slot order.
     pub fn shards(self) -> impl DoubleEndedIterator<Item = ShardId> + Clone {
         let shards = std::iter::successors(Some(ShardId(1)), |shard| self.after(*shard));
         Vec::from_iter(shards).into_iter()
     }
 
-    /// The next open shard.
+    /// Returns the next existing shard after `shard`.
     fn after(&self, shard: ShardId) -> Option<ShardId> {
         let (mut word, bit) = place(shard);
         let mut bits = self.open[word] & !(bit | (bit - 1));
@@ -110,7 +113,7 @@ impl ShardMap {
         Some(shard_at(word, bits.trailing_zeros()))
     }
 
-    /// All Raft groups: the meta group, then the shards.
+    /// Iterates over all Raft groups: the meta group first, then the data shards.
     pub fn groups(self) -> impl DoubleEndedIterator<Item = ShardId> + Clone {
         std::iter::once(META_GROUP).chain(self.shards())
     }
@@ -118,7 +121,7 @@ impl ShardMap {
     pub fn shard_of(&self, slot: Slot) -> ShardId {
         let (mut word, bit) = place(self.most().range_of(slot));
         let mut bits = self.open[word] & (bit | (bit - 1));
-        // Shard 1 is open, so this ends.
+        // The loop terminates because shard 1 always exists.
         while bits == 0 {
             word -= 1;
             bits = self.open[word];
@@ -126,13 +129,15 @@ impl ShardMap {
         shard_at(word, bits.ilog2())
     }
 
-    /// The slots of a shard; `None` for the meta group and for closed shards.
+    /// Returns the slots that a shard owns, or `None` for the meta group and for shards that do not
+    /// exist.
     pub fn slots_of(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
         let last = self.numbers_of(shard)?.next_back()?;
         Some(*self.most().slots_of_range(shard)?.start()..=*self.most().slots_of_range(last)?.end())
     }
 
-    /// The ranges that a shard owns, by number, its own first.
+    /// Iterates over the numbers of the slot ranges that a shard owns, starting with the shard's
+    /// own number.
     pub fn numbers_of(
         &self,
         shard: ShardId,
@@ -144,12 +149,13 @@ impl ShardMap {
         Some((shard.0..end).map(ShardId))
     }
 
-    /// The number of ranges that a shard owns; 0 for the meta group and for closed shards.
+    /// Returns the number of slot ranges that a shard owns, or 0 for the meta group and for shards
+    /// that do not exist.
     pub fn width(&self, shard: ShardId) -> u16 {
         self.numbers_of(shard).map_or(0, |numbers| numbers.len() as u16)
     }
 
-    /// The shard for a command with these keys.
+    /// Determines which shard executes a command that accesses `keys`.
     pub fn route<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Route {
         let mut slots = keys.into_iter().map(Slot::of);
         let Some(slot) = slots.next() else { return Route::NoKeys };
@@ -253,7 +259,7 @@ mod tests {
         let slot = Slot::of(b"user");
         assert_eq!(route(&[]), Route::NoKeys);
         assert_eq!(route(&["{user}.a", "{user}.b", "user"]), Route::Shard(ShardId(1), slot));
-        // Two slots of one shard are two slots.
+        // Keys in different slots are rejected even if one shard owns both slots.
         assert_eq!(route(&["foo", "bar"]), Route::CrossSlot);
     }
 }

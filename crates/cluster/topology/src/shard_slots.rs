@@ -1,10 +1,11 @@
-//! Names a shard in a request that must reach each slot once.
+//! Identifies a shard in fan-out requests that must cover every slot exactly once.
 
 use std::fmt::{self, Display};
 
 use crate::{ShardId, ShardMap};
 
-/// A shard with its slots. After a split, the same shard has another value.
+/// A shard together with its current slot range. The value changes when the shard is split, which
+/// makes splits detectable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardSlots {
     pub shard: ShardId,

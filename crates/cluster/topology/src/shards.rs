@@ -1,17 +1,18 @@
-//! Shards: contiguous ranges of slots, one for each Raft group with data.
+//! Shards, each of which is a contiguous range of slots replicated by one Raft group.
 //!
 //! ```text
 //!  slots   0 ─────── 5460 │ 5461 ────── 10922 │ 10923 ───── 16383       three shards
 //!  shard         1        │         2         │         3
 //! ```
 //!
-//! The maximum number of shards is chosen when the cluster is founded and never changes. A growing
-//! cluster has fewer at first, see [`ShardMap`](crate::ShardMap). New nodes take over replicas of
-//! whole shards, never single slots. Group 0 is the meta group, which owns no slot.
+//! The maximum number of shards is chosen when the cluster is bootstrapped and never changes. A
+//! growing cluster starts with fewer; see [`ShardMap`](crate::ShardMap). New nodes take over
+//! replicas of whole shards, never individual slots. Group 0 is the meta group, which owns no
+//! slots.
 //!
 //! # Invariants
-//! - Every slot has exactly one shard.
-//! - The sizes of two ranges differ by one slot at most.
+//! - Every slot belongs to exactly one shard.
+//! - Any two ranges differ in size by at most one slot.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -25,26 +26,28 @@ pub use aryavarth::ShardId;
 
 pub const META_GROUP: ShardId = ShardId(0);
 
-/// The maximum number of shards with data: 1 to 1024. Fixed for the life of a cluster.
+/// The maximum number of data shards, from 1 to 1024. It is fixed for the lifetime of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardCount(u16);
 
-/// The shard that executes a command.
+/// The result of routing a command by its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// All keys are in this slot.
+    /// All keys hash to this slot, which is owned by this shard.
     Shard(ShardId, Slot),
-    /// The keys are in several slots, which a command must not have, even if one shard owns them.
+    /// The keys hash to different slots. This is not allowed, even if one shard owns them all.
     CrossSlot,
-    /// Any node may answer.
+    /// The command has no keys, so any node can execute it.
     NoKeys,
 }
 
 impl ShardCount {
     pub const MAX: ShardCount = ShardCount(1024);
 
+    /// Creates a validated shard count.
+    ///
     /// # Errors
-    /// [`Error::ShardCount`] unless the number is between 1 and [`ShardCount::MAX`].
+    /// Returns [`Error::ShardCount`] unless `count` is between 1 and [`ShardCount::MAX`].
     pub fn new(count: u16) -> Result<ShardCount> {
         match (1..=Self::MAX.0).contains(&count) {
             true => Ok(ShardCount(count)),
@@ -56,19 +59,19 @@ impl ShardCount {
         self.0
     }
 
-    /// Ordered by their slots.
+    /// Iterates over all possible shard ids in slot order.
     pub fn shards(self) -> impl DoubleEndedIterator<Item = ShardId> + Clone {
         (1..=self.0).map(ShardId)
     }
 
-    /// The range that contains a slot.
+    /// Returns the number of the slot range that contains `slot`.
     pub fn range_of(self, slot: Slot) -> ShardId {
-        // The greatest i with ⌊i · slots / shards⌋ ≤ slot, shards counted from 0.
+        // Find the greatest zero-based range index i such that ⌊i · slots / shards⌋ ≤ slot.
         let before = ((u32::from(slot.number()) + 1) * u32::from(self.0) - 1) / SLOTS;
         ShardId(before as u16 + 1)
     }
 
-    /// The slots of a range; `None` if there is no such range.
+    /// Returns the slots in the range with the given number, or `None` if there is no such range.
     pub fn slots_of_range(self, shard: ShardId) -> Option<RangeInclusive<u16>> {
         if !(1..=self.0).contains(&shard.0) {
             return None;

@@ -1,53 +1,58 @@
-//! The cluster-wide settings and users, as the topology stores them and as nodes compare them.
+//! Cluster-wide settings and ACL users: how the topology stores them, and how nodes compare their
+//! local versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// The value of [`SHARED_SETTING`](crate::reserved::SHARED_SETTING), as JSON.
+/// The cluster-wide settings and users, stored as JSON in
+/// [`SHARED_SETTING`](crate::reserved::SHARED_SETTING).
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shared {
     pub settings: BTreeMap<String, Entry<String>>,
-    /// The line of each user as in `ACL LIST`, with digests of passwords; `None` for a deleted user.
+    /// Each user's rules in `ACL LIST` format with hashed passwords, or `None` if the user was
+    /// deleted.
     pub users: BTreeMap<String, Entry<Option<String>>>,
-    /// The only users without an entry that nodes may take from their own files; `None` for all.
-    /// With this list, a deleted user needs no entry.
+    /// Allowlist of users that nodes may load from their local files without a cluster-wide entry,
+    /// or `None` to allow all. When the list is set, deleted users need no tombstone entry.
     pub own_users: Option<BTreeSet<String>>,
-    /// The epoch of the last `ACL SAVE`. A node writes its `aclfile` when this changes.
+    /// The topology epoch of the last `ACL SAVE`. Each node rewrites its `aclfile` when this
+    /// changes.
     pub users_saved: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry<T> {
     pub value: T,
-    /// The epoch of the topology in which the value was set. Nodes apply an entry again if only its
-    /// epoch has changed, which ends their local changes.
+    /// The topology epoch in which the value was set. Nodes reapply an entry whenever its epoch
+    /// changes, even if the value is the same, which discards local overrides.
     pub epoch: u64,
-    /// For a user: the epoch in which this name was last deleted. A node that has missed the
-    /// deletion closes the connections of the earlier user.
+    /// For a user entry, the epoch in which a user of this name was last deleted. A node that
+    /// missed the deletion uses it to close the earlier user's connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted: Option<u64>,
 }
 
-/// The settings and users that are in force on a node.
+/// The settings and users currently in effect on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Profile {
-    /// Only settings that can be cluster-wide.
+    /// The node's values for those settings that can be set cluster-wide.
     pub settings: BTreeMap<String, String>,
-    /// A hash of each user's rules. It depends on passwords, so only nodes may see it.
+    /// A hash of each user's rules. It is derived from passwords, so it must only be shared between
+    /// nodes.
     pub users: BTreeMap<String, u64>,
 }
 
-/// Nodes with the same profile.
+/// A set of nodes that have identical settings and users.
 #[derive(Clone, Debug)]
 pub struct ProfileGroup {
     pub nodes: Vec<u64>,
     pub profile: Profile,
 }
 
-/// The part of `CLUSTER STATUS` about settings and users. It has no secrets.
+/// The section of `CLUSTER STATUS` that describes settings and users. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SharedStatus {
@@ -56,16 +61,16 @@ pub struct SharedStatus {
     /// The names of cluster-wide users.
     pub users: Vec<String>,
     pub deleted_users: Vec<String>,
-    /// Settings in which reachable nodes differ from each other or from the cluster-wide value.
+    /// Settings whose values differ between reachable nodes, or from the cluster-wide value.
     pub differing_settings: BTreeMap<String, Vec<Variant>>,
-    /// The same for users.
+    /// Users whose rules differ between reachable nodes, or from the cluster-wide rules.
     pub differing_users: BTreeMap<String, Vec<Variant>>,
 }
 
-/// Nodes that agree on a setting or a user.
+/// One value of a setting or user that differs across the cluster, and the nodes that have it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Variant {
-    /// The value of a setting. For a user: `cluster-wide rules`, `local rules` or `absent`.
+    /// The setting's value or, for a user, one of `cluster-wide rules`, `local rules` and `absent`.
     pub value: String,
     pub nodes: Vec<u64>,
 }

@@ -1,4 +1,4 @@
-//! Slots: the 16384 parts of the key space of Redis Cluster.
+//! Hash slots, the 16384 partitions into which Redis Cluster divides the key space.
 //!
 //! ```text
 //!  user:1000            ─▶ all of it          ┐
@@ -6,14 +6,15 @@
 //! ```
 //!
 //! # Invariants
-//! - A [`Slot`] is below [`Slot::COUNT`].
-//! - Keys with the same tag have the same slot, as in Redis.
+//! - A [`Slot`] is always less than [`Slot::COUNT`].
+//! - Keys with the same hash tag map to the same slot, as in Redis.
 
 use std::fmt;
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 
-/// With 16 tables, as an argument may have megabytes.
+/// The CRC-16 used for slot hashing. It uses 16 lookup tables for speed, because an argument can be
+/// megabytes long.
 static CRC: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,8 +42,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The part of a key that is hashed: the text between the first `{` and the next `}`, or the whole
-/// key if there is none or it is empty.
+/// Returns the part of a key that is hashed: the text between the first `{` and the next `}`, or
+/// the whole key if there is no such text.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
     let rest = &key[open + 1..];
@@ -64,7 +65,7 @@ mod tests {
         assert_eq!(Slot::of(b"123456789"), Slot(12739));
     }
 
-    /// Answers of `CLUSTER KEYSLOT` of Redis.
+    /// The expected slots are what Redis returns for `CLUSTER KEYSLOT`.
     #[test]
     fn slots_of_redis() {
         for (key, slot) in [

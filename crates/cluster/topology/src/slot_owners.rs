@@ -1,7 +1,7 @@
-//! Which shard owns each slot, as far as this node knows.
+//! This node's mapping from hash slots to the shards that own them.
 //!
-//! A split moves slots to a shard with a higher number, and never back. So this node may learn of
-//! splits in any order.
+//! A split always moves slots to a shard with a higher number, so the mapping is the same
+//! regardless of the order in which this node learns of splits.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -15,9 +15,9 @@ use crate::{META_GROUP, ShardCount, ShardId, ShardMap, Sharding, Slot};
 #[derive(Debug)]
 pub struct Slots {
     most: OnceLock<ShardCount>,
-    /// The owner of each slot. Every command reads it.
+    /// The owning shard of each slot. Every command reads this table, without taking a lock.
     owners: Box<[AtomicU16]>,
-    /// The same by shard. Locked while the owners change.
+    /// The slot ownership organized by shard. Its lock is held while `owners` is updated.
     map: Mutex<Option<ShardMap>>,
     splits: AtomicU32,
 }
@@ -34,13 +34,15 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// The maximum number of shards; `None` before this node belongs to a cluster.
+    /// Returns the maximum number of shards, or `None` if this node does not belong to a cluster
+    /// yet.
     #[inline]
     pub fn most(&self) -> Option<ShardCount> {
         self.most.get().copied()
     }
 
-    /// Sets how the cluster is divided into shards. This never changes.
+    /// Sets the cluster's sharding scheme. Only the first call has an effect, because the scheme
+    /// never changes.
     pub fn set_sharding(&self, sharding: Sharding) {
         if self.most.set(sharding.most()).is_ok() {
             let first = sharding.first();
@@ -54,11 +56,12 @@ impl Slots {
         let mut map = self.lock();
         let Some(map) = map.as_mut() else { return false };
         let mut is_news = false;
-        // From the last one on, so that the owner of a slot is written once.
+        // Process the shards in reverse order, so that the owner of each slot is written only once.
         for shard in Vec::from_iter(shards).into_iter().rev() {
             if (1..=map.most().get()).contains(&shard.0) && map.open(shard) {
                 self.note_owner(map, shard);
-                // After the owners: a reader that sees the old number checks the owner again.
+                // Increment the counter after updating the owners, so that a reader that saw the
+                // old count checks the owner again.
                 self.splits.fetch_add(1, Ordering::SeqCst);
                 is_news = true;
             }
@@ -76,7 +79,7 @@ impl Slots {
         self.map.lock()
     }
 
-    /// The existing shards; `None` before this node belongs to a cluster.
+    /// Returns the map of existing shards, or `None` if this node does not belong to a cluster yet.
     pub fn map(&self) -> Option<ShardMap> {
         *self.lock()
     }
@@ -86,27 +89,29 @@ impl Slots {
         self.map().is_some_and(|map| map.is_open(shard))
     }
 
-    /// The owner of a slot; `None` before this node belongs to a cluster.
+    /// Returns the shard that owns `slot`, or `None` if this node does not belong to a cluster yet.
     #[inline]
     pub fn shard_of(&self, slot: Slot) -> Option<ShardId> {
         self.most()?;
         Some(self.owner_of(slot))
     }
 
-    /// The owner of a slot, on a node that belongs to a cluster.
+    /// Returns the shard that owns `slot`. The result is meaningful only once this node belongs to
+    /// a cluster.
     #[inline]
     pub fn owner_of(&self, slot: Slot) -> ShardId {
         ShardId(self.owners[usize::from(slot.number())].load(Ordering::SeqCst))
     }
 
-    /// The number of splits that this node knows of.
+    /// Returns the number of shard splits that this node has learned of.
     #[inline]
     pub fn splits(&self) -> u32 {
         self.splits.load(Ordering::SeqCst)
     }
 }
 
-/// The slots of a shard after `split_off` were split off it; `None` for the meta group.
+/// Returns the slots that `shard` retains after the shards in `split_off` were split from it, or
+/// `None` for the meta group.
 pub fn slots_of(
     slots: &Slots,
     shard: ShardId,

@@ -1,27 +1,29 @@
-//! How a starting node gets its cluster.
+//! The ways in which a node can create, join or rejoin a cluster at startup.
 
 use crate::{ReplicationFactor, Sharding};
 
-/// How a starting node gets its cluster.
+/// How a node finds or creates its cluster at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Start {
-    /// It resumes the membership in its directory. Without one, it waits for `CLUSTER MEET`.
+    /// Resume the membership recorded in the node's directory or, if there is none, wait for
+    /// `CLUSTER MEET`.
     #[default]
     Resume,
-    /// It founds a cluster, unless its directory belongs to one.
+    /// Bootstrap a new cluster, unless the node's directory already belongs to one.
     Found {
-        /// The shards of the new cluster.
+        /// How the new cluster is sharded.
         shards: Sharding,
         /// The number of replicas of each shard.
         factor: ReplicationFactor,
     },
-    /// It joins the cluster of another node, unless its directory belongs to one.
+    /// Join a cluster through an existing member, unless the node's directory already belongs to
+    /// one.
     Join {
-        /// The peer address of that node, as `host:port`.
+        /// The existing member's peer address, as `host:port`.
         member: String,
     },
-    /// Unless its directory belongs to a cluster, it joins that of any listed node. If they have
-    /// none, it waits until `CLUSTER INIT` founds one on any of them.
+    /// Join the cluster of any listed node, unless the directory already belongs to one. If none of
+    /// them has a cluster yet, wait until `CLUSTER INIT` is run on one of them.
     Listed {
         /// The peer addresses of all nodes, as `host:port`.
         nodes: Vec<String>,
@@ -29,7 +31,7 @@ pub enum Start {
 }
 
 impl Start {
-    /// The peer addresses that the operator gave.
+    /// Returns the peer addresses that the operator supplied for joining.
     pub fn contacts(&self) -> &[String] {
         match self {
             Start::Resume | Start::Found { .. } => &[],

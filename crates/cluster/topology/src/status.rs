@@ -1,6 +1,7 @@
-//! The answer of `CLUSTER STATUS`, as JSON. Field names are part of the server's interface.
+//! The JSON reply of `CLUSTER STATUS`. Its field names are part of the server's public interface.
 //!
-//! A replicated server answers in this form only to `CLUSTER STATUS GROUPS`, which is meant for programs.
+//! A replicated server uses this form only for `CLUSTER STATUS GROUPS`, which is intended for
+//! programs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,16 +12,17 @@ pub use crate::diagnosis::{Cause, Diagnosis};
 use crate::shared::SharedStatus;
 use crate::{ClusterVersion, Outage, ShardId};
 
-/// Whether the cluster serves, and goes on if a node fails.
+/// The overall health of a cluster: whether it is serving requests, and whether it would survive a
+/// node failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// Every shard is available and has all copies, and none is behind. So any one node may fail
-    /// now, and writes continue within 5 s. Replicas may be moving.
+    /// Every shard is available and fully replicated, and no replica is lagging. If any one node
+    /// failed now, writes would resume within 5 seconds. Replica moves may be in progress.
     Ok,
-    /// Every shard is available, but copies are missing or behind, or a disk is full.
+    /// Every shard is available, but some replicas are missing or lagging, or a disk is full.
     AtRisk,
-    /// A shard has no leader, or no majority of its copies.
+    /// At least one shard has no leader or has lost its quorum.
     #[default]
     Down,
 }
@@ -35,18 +37,20 @@ impl fmt::Display for Condition {
     }
 }
 
-/// How the cluster is, in short. All nodes have the same, half a second old at most.
+/// A summary of the cluster's health. All nodes report the same summary, which is at most half a
+/// second old.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {
     pub state: Condition,
-    /// Shards whose replicas are moving.
+    /// Number of shards with a replica move in progress.
     pub moves: usize,
-    /// The worst first.
+    /// The cluster's current problems, most severe first.
     pub problems: Vec<Problem>,
-    /// Unavailable shards.
+    /// The shards that are currently unavailable, with the reason for each.
     pub outages: Vec<ShardOutage>,
-    /// Nodes with a copy of data that runs, but cannot replace another one yet.
+    /// Nodes with a data replica that is running but not yet caught up enough to stand in for
+    /// another.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub behind: BTreeSet<u64>,
     /// The nodes to which other nodes cannot connect, each with the cause.
@@ -65,7 +69,7 @@ impl fmt::Display for Summary {
 }
 
 impl Summary {
-    /// Unavailable shards, for clients of Redis Cluster.
+    /// Returns the unavailable shards in the form needed for Redis Cluster replies.
     pub fn outages(&self) -> BTreeMap<ShardId, Outage> {
         let outage = |it: &ShardOutage| (ShardId(it.shard), Outage::from(it.reason));
         self.outages.iter().map(outage).collect()
@@ -74,7 +78,7 @@ impl Summary {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardOutage {
-    /// 0: the meta group.
+    /// The shard number, where 0 is the meta group.
     pub shard: u16,
     pub reason: OutageReason,
 }
@@ -82,9 +86,9 @@ pub struct ShardOutage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OutageReason {
-    /// It has no leader, and can elect one.
+    /// The shard has no leader, but has enough replicas to elect one.
     NoLeader,
-    /// A majority of its copies is missing.
+    /// The shard has lost a majority of its replicas.
     #[serde(other)]
     NoMajority,
 }
@@ -102,22 +106,23 @@ impl From<OutageReason> for Outage {
 #[serde(default)]
 pub struct Problem {
     pub what: String,
-    /// `None`: nothing to do, or the same as for another problem.
+    /// What the operator should do, or `None` if no action is needed or another problem already
+    /// lists it.
     pub action: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// 16 hexadecimal digits.
+    /// The cluster id, as 16 hexadecimal digits.
     pub cluster: String,
-    /// The number of the topology's last change.
+    /// The topology epoch, which increases with every change.
     pub epoch: u64,
     #[serde(flatten)]
     pub summary: Summary,
     #[serde(default)]
     pub mode: crate::Mode,
     pub cluster_version: ClusterVersion,
-    /// `None` unless a node runs a release with a newer cluster version.
+    /// The upgrade in progress, or `None` if no node runs a release with a newer cluster version.
     #[serde(default)]
     pub upgrade: Option<Upgrade>,
     pub replication_factor: u8,
@@ -125,23 +130,26 @@ pub struct ClusterStatus {
     /// The zone that is preferred for leaders.
     pub leader_zone: Option<String>,
     pub nodes: Vec<NodeStatus>,
-    /// The meta group comes first.
+    /// The status of every Raft group, starting with the meta group.
     pub shards: Vec<ShardStatus>,
-    /// `None` in the console, which shows the status without a login.
+    /// The cluster-wide settings and users. Omitted in the web console, which shows the status
+    /// without authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configuration: Option<SharedStatus>,
 }
 
 impl ClusterStatus {
-    /// Returns the one group with all keys of a replicated server, or `None` for a sharded cluster.
+    /// Returns the single data group of a replicated server, or `None` for a sharded cluster.
     pub fn replicated_data(&self) -> Option<&ShardStatus> {
         self.shards.last().filter(|_| self.mode == crate::Mode::Replicated)
     }
 
-    /// Whether every shard is available and has as many copies as the active nodes can hold.
+    /// Returns whether every shard is available, is not moving, and has all the replicas that the
+    /// active nodes can provide.
     pub fn is_stable(&self) -> bool {
         let active = self.nodes.iter().filter(|node| node.state == "active").count();
-        // Two nodes hold one copy each shard: with two, the loss of either node would stop it.
+        // Shards keep an odd number of replicas. A two-node cluster stores only one, because with
+        // two, losing either node would stop the shard.
         let most = if active.is_multiple_of(2) { active.saturating_sub(1) } else { active };
         let is_made =
             |shard: &ShardStatus| shard.copies.live.len() >= shard.copies.wanted.min(most);
@@ -151,26 +159,27 @@ impl ClusterStatus {
     }
 }
 
-/// An upgrade that is not finalized.
+/// The progress of a rolling upgrade that has not been finalized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Upgrade {
-    /// The cluster version afterwards.
+    /// The cluster version that finalizing the upgrade will enable.
     pub to: ClusterVersion,
     /// Nodes that run the new release.
     pub upgraded: Vec<u64>,
-    /// Those of them that refuse the old release already, because a finalization has begun.
+    /// Upgraded nodes that can no longer be downgraded, because finalization has begun.
     pub cannot_go_back: Vec<u64>,
     /// Nodes that run the old release.
     pub not_upgraded: Vec<u64>,
-    /// Nodes whose release is unknown.
+    /// Nodes whose release is unknown because they are unreachable.
     pub unreachable: Vec<u64>,
-    /// Time until the cluster finalizes the upgrade by itself; `None` if it will not.
+    /// Seconds until the cluster finalizes the upgrade automatically, or `None` if it will not.
     pub due_in_seconds: Option<u64>,
 }
 
 impl Upgrade {
-    /// Why it cannot be finalized, and what to do.
+    /// Returns what the operator must do before the upgrade can be finalized, or `None` if nothing
+    /// blocks it.
     pub fn obstacle(&self) -> Option<String> {
         let old = named(&self.not_upgraded).map(|nodes| format!("first upgrade {nodes}"));
         old.or(named(&self.unreachable)
@@ -188,7 +197,7 @@ impl fmt::Display for Upgrade {
     }
 }
 
-/// Such as `node 1, node 3`. `None` for no nodes.
+/// Formats node ids as a list such as `node 1, node 3`. Returns `None` if there are none.
 fn named(nodes: &[u64]) -> Option<String> {
     let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
     (!names.is_empty()).then(|| names.join(", "))
@@ -197,39 +206,42 @@ fn named(nodes: &[u64]) -> Option<String> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub id: u64,
-    /// The name for clients of Redis Cluster, 40 hexadecimal digits.
+    /// The node's name as seen by Redis Cluster clients, in 40 hexadecimal digits.
     pub name: String,
-    /// The address for clients.
+    /// The address on which the node accepts client connections.
     pub client: String,
-    /// The address for other nodes.
+    /// The address on which the node accepts connections from other nodes.
     pub peer: String,
     pub zone: Option<String>,
-    /// joining, active, draining or gone.
+    /// The node's lifecycle state: `joining`, `active`, `draining` or `gone`.
     pub state: String,
-    /// reachable, unreachable or lost.
+    /// The node's reachability: `reachable`, `unreachable` or `lost`.
     pub sight: String,
     /// Seconds since the node's last heartbeat, if it is not reachable.
     pub silent_seconds: Option<u64>,
-    /// Whether this node answers the request.
+    /// Whether this is the node that produced the status reply.
     pub myself: bool,
     /// The number of groups with a replica on the node.
     pub shards: usize,
     /// The number of groups that the node leads.
     pub leads: usize,
-    /// The sum over the measured shards of which the node is a voter.
+    /// Total size in bytes of the shards for which the node is a voter, counting only shards that
+    /// have been measured.
     pub data_bytes: Option<u64>,
-    /// The sum over the measured shards that the node leads.
+    /// Total command rate of the shards that the node leads, counting only shards that have been
+    /// measured.
     pub commands_per_second: Option<u64>,
     pub keys: Option<u64>,
     pub disk_bytes: Option<u64>,
     pub index_bytes: Option<u64>,
     pub version: Option<String>,
-    /// The digest of a reachable node's settings and users. It depends on passwords.
+    /// A digest of a reachable node's settings and users. It is never serialized, because it is
+    /// derived from passwords.
     #[serde(skip)]
     pub profile_digest: Option<u64>,
 }
 
-/// The running move of a group.
+/// The nodes that a group's current replica move is adding and removing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Moving {
     pub add: Vec<u64>,
@@ -241,16 +253,16 @@ pub struct Moving {
 pub enum Missing {
     Unreachable,
     DiskFull,
-    /// The store of the node is corrupt.
+    /// The node's store is corrupt.
     #[serde(rename = "damaged")]
     Corrupt,
-    /// The node was removed, and no other has taken its place.
+    /// The node was removed and has not been replaced yet.
     Removed,
-    /// It receives a snapshot.
+    /// The replica is receiving a snapshot.
     CatchingUp,
-    /// It needs too long to receive or to apply the committed entries.
+    /// The replica is taking too long to receive or apply committed entries.
     Behind,
-    /// It does not answer the shard's leader, though the node is reachable.
+    /// The replica is not responding to the shard's leader, although its node is reachable.
     Silent,
     /// The replica has stopped.
     #[serde(other)]
@@ -258,7 +270,7 @@ pub enum Missing {
 }
 
 impl Missing {
-    /// Whether the copy votes, but cannot replace another one yet.
+    /// Returns whether the replica is a voter that is still too far behind to stand in for another.
     pub fn is_catching_up(self) -> bool {
         matches!(self, Missing::CatchingUp | Missing::Behind)
     }
@@ -279,35 +291,36 @@ impl fmt::Display for Missing {
     }
 }
 
-/// A copy that a shard should have but that is not live.
+/// A replica that a shard should have but that is not currently healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingCopy {
     pub node: u64,
     pub reason: Missing,
-    /// How long it has been missing, or how far it is behind, if known.
+    /// Seconds for which the replica has been missing or by which it lags, if known.
     pub seconds: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Copies {
     pub wanted: usize,
-    /// Nodes whose copies answer, vote, and are not behind.
+    /// Nodes whose replicas are responsive, voting and caught up.
     pub live: Vec<u64>,
     pub missing: Vec<MissingCopy>,
-    /// Nodes whose loss would stop the shard now.
+    /// Nodes whose failure would make the shard unavailable right now.
     pub stops_without: Vec<u64>,
 }
 
-/// A group. Fields that only its leader knows are empty without a recent report.
+/// The status of one Raft group. Fields that only its leader knows are empty if it has not reported
+/// recently.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShardStatus {
-    /// 0: the meta group.
+    /// The shard number, where 0 is the meta group.
     pub shard: u16,
-    /// As `first-last`.
+    /// The shard's slot range, formatted as `first-last`.
     pub slots: Option<String>,
     /// The size of the live records in one replica, estimated from a sample.
     pub data_bytes: Option<u64>,
-    /// The commands that the leader ran in the last seconds.
+    /// The rate at which the leader executed commands over the last few seconds.
     pub commands_per_second: Option<u64>,
     pub leader: Option<u64>,
     pub term: Option<u64>,
@@ -315,17 +328,17 @@ pub struct ShardStatus {
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
     pub moving: Moving,
-    /// The leader that an operator chose.
+    /// The node that an operator has pinned as leader, if any.
     pub pinned: Option<u64>,
-    /// The last entry of the leader's log.
+    /// Index of the last entry in the leader's log.
     pub last: Option<u64>,
     pub committed: Option<u64>,
     pub applied: Option<u64>,
-    /// By member: the number of entries that it lacks.
+    /// For each member, the number of log entries by which it trails the leader.
     pub lag: BTreeMap<u64, u64>,
     /// The number of entries in the leader's log.
     pub log_held: Option<u64>,
-    /// By receiver: bytes of the snapshot that is being sent.
+    /// For each node that is receiving a snapshot, the number of bytes sent so far.
     pub snapshot_bytes: BTreeMap<u64, u64>,
 }
 
@@ -347,9 +360,9 @@ impl ShardStatus {
 pub enum NodeRole {
     Leader,
     Follower,
-    /// The node receives its first copy of the data, and does not vote yet.
+    /// The node is receiving its initial copy of the data and does not vote yet.
     Copying,
-    /// The node only passes its clients on to the leader.
+    /// The node holds no replica and only forwards its clients to the leader.
     NoCopy,
 }
 

@@ -29,7 +29,7 @@ pub fn alone(shards: u16, factor: u8) -> Topology {
     )
 }
 
-/// Active nodes in these zones. Node 1 has all replicas.
+/// Builds a topology with one active node for each entry of `zones`. All replicas are on node 1.
 pub fn active(shards: u16, factor: u8, zones: &[Option<&str>]) -> Topology {
     let mut topology = alone(shards, factor);
     for (index, zone) in zones.iter().enumerate() {
@@ -54,7 +54,8 @@ pub fn place(topology: &mut Topology, shard: u16, voters: &[u64]) {
     topology.apply(&Change::AdoptVoters { shard: ShardId(shard), voters }).unwrap();
 }
 
-/// Any change, of few nodes and shards, so that many of them are valid.
+/// Generates an arbitrary topology change. Node and shard ids are drawn from a small range, so that
+/// many changes are valid.
 pub fn any_change() -> impl Strategy<Value = Change> {
     let node = || (1..8_u64).prop_map(NodeId);
     let shard = || (0..5_u16).prop_map(ShardId);

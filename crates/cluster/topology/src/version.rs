@@ -1,4 +1,5 @@
-//! The cluster version: which messages and stored data the nodes of a cluster may use.
+//! The cluster version, which determines the messages and storage formats that nodes may use. It
+//! makes rolling upgrades reversible until they are finalized.
 //!
 //! ```text
 //!  cluster version    1                          │ 2
@@ -6,12 +7,13 @@
 //!                      ◀──── can go back ────    finalized
 //! ```
 //!
-//! A release supports two cluster versions: its own, and that of the release before it. A feature that the
-//! older release does not understand gets a constant here, and is used only from that cluster version on.
-//! There is none yet: version 2 is that of the first release.
+//! Each release supports two cluster versions: its own and that of the previous release. A feature
+//! that the previous release does not understand gets a constant in this module, and is enabled
+//! only from that cluster version onward. There are no such features yet, because version 2 belongs
+//! to the first release.
 //!
 //! # Invariant
-//! - The version of a cluster rises by one at a time, and never falls.
+//! - A cluster's version increases by one at a time and never decreases.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::topology::Change;
 
-/// The setting of the topology that has the cluster version. Without it, the version is the first.
+/// The topology setting that stores the cluster version. If it is absent, the version is 1.
 pub(crate) const VERSION_SETTING: &str = "cluster-version";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,17 +31,18 @@ pub struct ClusterVersion(pub u16);
 
 impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
-    /// The version of this release.
+    /// The newest cluster version that this release supports.
     pub const NEWEST: ClusterVersion = ClusterVersion(2);
 
     pub fn next(self) -> ClusterVersion {
         ClusterVersion(self.0.saturating_add(1))
     }
 
-    /// Checks that a release with this version can run in a cluster with the version `cluster`.
+    /// Checks that a release with this version can run in a cluster whose version is `cluster`.
     ///
     /// # Errors
-    /// [`Error::ReleaseTooOld`], [`Error::ReleaseTooNew`].
+    /// Returns [`Error::ReleaseTooOld`] if the release is older than the cluster, or
+    /// [`Error::ReleaseTooNew`] if it is more than one version ahead.
     pub fn check_runs_in(self, cluster: ClusterVersion) -> Result<()> {
         match self {
             release if release < cluster => Err(Error::ReleaseTooOld { release, cluster }),
@@ -48,7 +51,7 @@ impl ClusterVersion {
         }
     }
 
-    /// The change that gives a topology this version.
+    /// Returns the topology change that sets the cluster to this version.
     pub fn change(self) -> Change {
         let value = (self > ClusterVersion::FIRST).then(|| self.to_string());
         Change::SetSetting { name: VERSION_SETTING.to_owned(), value }

@@ -1,7 +1,8 @@
-//! Checks that a snapshot of this node's store has one shard completely.
+//! Checks that a snapshot of this node's store contains all data of one shard.
 //!
-//! Only the beginning needs the leader: it has everything that was acknowledged. The snapshot
-//! belongs to one moment, so later handovers, splits and moves do not disturb the backup.
+//! The node only has to be the leader when the backup starts, which guarantees that it has every
+//! acknowledged write. Because the snapshot is taken at a single point in time, later leadership
+//! transfers, splits and moves do not affect the backup.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +12,7 @@ use aryavarth_topology::{Address, NodeId, ShardId, Slot, slots_of};
 use crate::clustered::Clustered;
 use crate::local_shards::Authority;
 
-/// Why a backup cannot begin or end here.
+/// The reason why a shard backup cannot be started or completed on this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NoBackup {
     #[error("this node belongs to no cluster yet")]
@@ -26,7 +27,7 @@ pub enum NoBackup {
     Store(#[from] aryavarth::Error),
 }
 
-/// A shard when its backup began.
+/// The slots and leader term of a shard at the time its backup started.
 #[derive(Clone)]
 pub struct ShardBackup {
     pub shard: ShardId,
@@ -49,7 +50,7 @@ impl Clustered {
         Ok(ShardBackup { shard, slots: slots.ok_or(NoBackup::Split)?, term: lease.term })
     }
 
-    /// All shards that this node leads.
+    /// Starts a backup of every shard that this node leads.
     pub fn begin_backups(&self) -> Result<Vec<ShardBackup>, NoBackup> {
         let map = self.shards.slots().map().ok_or(NoBackup::NoCluster)?;
         let first_slots = self.shards.led().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
@@ -65,12 +66,13 @@ impl Clustered {
         if is_same { Ok(()) } else { Err(NoBackup::Split) }
     }
 
-    /// The topology may not know of a split yet.
+    /// Returns the shard's slots according to the local store, because the topology may not reflect
+    /// a recent split yet.
     fn own_slots(&self, shard: ShardId) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
         Ok(slots_of(self.shards.slots(), shard, &split::split_off(&self.store, shard)?))
     }
 
-    /// The address for clients of the shard's leader, if another node is known to lead it.
+    /// Returns the client address of the shard's leader, if the leader is known to be another node.
     fn leader_elsewhere(&self, shard: ShardId) -> Option<Address> {
         let view = self.views.newest();
         let leader: Option<NodeId> = match self.shards.of(shard).authority() {

@@ -1,12 +1,13 @@
-//! A copy of a node's store with everything that was acknowledged. The node must have a replica of
-//! every shard.
+//! Copies a node's store so that the copy includes every acknowledged write. The node must have a
+//! replica of every shard.
 //!
 //! ```text
 //!  each replica: leads, or has caught up with its leader ─▶ copy ─▶ still the same replicas, and no snapshot received?
 //! ```
 //!
-//! A replica that receives a snapshot lacks keys until it is complete, and one that lags lacks the
-//! last writes. This would go unnoticed until the backup is needed.
+//! A replica that is receiving a snapshot is missing keys until the transfer completes, and a
+//! lagging replica is missing the latest writes. Without these checks, such gaps would go unnoticed
+//! until the backup was needed.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +16,26 @@ use futures_util::future::join_all;
 
 use crate::clustered::Clustered;
 
-/// Why a copy would be incomplete.
+/// The reason why a copy of this node's store would be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotWhole {
     #[error("this node has no shard yet")]
     Empty,
-    /// The replica receives a snapshot, or its leader does not answer.
+    /// The replica is receiving a snapshot, or its leader is not responding.
     #[error("the replica of shard {0} on this node may lack what was written last")]
     Lags(ShardId),
-    /// The store has outdated keys of a dropped replica.
+    /// The store still contains stale keys from a dropped replica.
     #[error("the keys of shard {0}, which this node has no more, are still being removed")]
     Leaves(ShardId),
-    /// Copies of several nodes are of different moments: restored together, they would bring back
-    /// removed keys.
+    /// This node holds only some of the shards. Combining copies from several nodes is unsafe,
+    /// because they are taken at different times and could resurrect deleted keys.
     #[error(
         "this node has {here} of {all} shards: `aryavarth --addr HOST:PORT backup DIR` makes a backup of all of them"
     )]
     Part {
-        /// Shards with a replica here.
+        /// The number of shards that have a replica on this node.
         here: usize,
-        /// Shards of the cluster.
+        /// The total number of shards in the cluster.
         all: usize,
     },
     #[error("this node was given other shards meanwhile")]
@@ -48,7 +49,8 @@ impl Clustered {
     /// [`NotWhole`]: nothing was copied, or the copy must be discarded.
     pub fn copy_whole<T>(&self, copy: impl FnOnce() -> T) -> Result<T, NotWhole> {
         let before = self.runtime.block_on(self.whole_replicas())?;
-        // An import together with the copies of other nodes would bring these keys back.
+        // Leftover keys of a dropped replica would be resurrected if this copy were imported
+        // together with those of other nodes.
         if let Some(shard) = self.store.left_behind().first() {
             return Err(NotWhole::Leaves(*shard));
         }
@@ -63,8 +65,8 @@ impl Clustered {
         }
     }
 
-    /// Waits until each replica has everything acknowledged by now. Returns how many snapshots each
-    /// has received.
+    /// Waits until every replica has all writes acknowledged so far. Returns the number of
+    /// snapshots that each replica has received.
     async fn whole_replicas(&self) -> Result<BTreeMap<ShardId, Option<u64>>, NotWhole> {
         let before = self.snapshots();
         if before.is_empty() {

@@ -1,20 +1,21 @@
-//! The identity file, `cluster.toml`: which node a directory belongs to.
+//! The identity file, `cluster.toml`, which records the node that a directory belongs to.
 //!
 //! ```text
 //!  (none) ─ --init ─▶ founding ──────────────────▶ member ─ the store is corrupt ─▶ replacing
 //!     └──── --join ─▶ joining ─ admitted with an id ──▲ ◀──── admitted with a new id ────┘
 //! ```
 //!
-//! `CLUSTER INIT` leads from *joining* to *founding*.
+//! `CLUSTER INIT` also moves a directory from *joining* to *founding*.
 //!
-//! A member with a corrupt store that still opens stays a member until the other nodes allow it to
-//! leave. A node in the phase *replacing* never acts as the old node again.
+//! A member whose store is corrupt but can still be opened remains a member until the other nodes
+//! allow it to leave. A node in the *replacing* phase never acts as the old node again.
 //!
-//! The file is replaced atomically: written to another file, synced, and renamed.
+//! The file is replaced atomically by writing a temporary file, syncing it and renaming it.
 //!
 //! # Invariants
 //! - The incarnation is on disk before any other node learns of it.
-//! - If the file says that the store has replicas and the store has none, the store was lost.
+//! - If the file says that the store contains replicas but the store has none, the store has been
+//!   lost.
 
 use aryavarth_replication::Identity;
 use aryavarth_topology::{ClusterId, Incarnation, NodeId, ReplicationFactor, ShardCount, Sharding};
@@ -24,14 +25,14 @@ use crate::data_dir::DataDir;
 use crate::error::NodeError;
 
 pub const FILE: &str = "cluster.toml";
-/// The newest supported format.
+/// The newest identity file format that this release supports.
 const FORMAT: u32 = 2;
 /// The format for a cluster with a fixed number of shards.
 const FIXED: u32 = 1;
 const HEAD: &str =
     "# Who this node is in its cluster. Written by the server; never copy it elsewhere.\n";
 
-/// The content of the file.
+/// The contents of the identity file, `cluster.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdentityFile {
     /// A random number that identifies the directory.
@@ -39,17 +40,17 @@ pub struct IdentityFile {
     pub phase: Phase,
 }
 
-/// The phase of a directory on its way to being a node.
+/// The stage that a data directory has reached in becoming a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It asks to be admitted, or is about to.
+    /// The node is requesting admission to a cluster, or is about to.
     Joining,
-    /// It founds a cluster, and has not finished.
+    /// The node has started bootstrapping a new cluster but has not finished.
     Founding { cluster: ClusterId, shards: Sharding, factor: ReplicationFactor },
-    /// It belongs to a cluster.
+    /// The node is a member of a cluster.
     Member { cluster: ClusterId, node: NodeId, shards: Sharding, replicas: StoreContent },
-    /// It was a member with a corrupt store, and becomes a new node, to which
-    /// `IdentityFile::incarnation` belongs.
+    /// The node was a member whose store became corrupt, and is rejoining as a new node.
+    /// `IdentityFile::incarnation` belongs to the new node.
     Replacing {
         cluster: ClusterId,
         shards: Sharding,
@@ -57,7 +58,7 @@ pub enum Phase {
         former: NodeId,
         /// The incarnation of the old node.
         incarnation: Incarnation,
-        /// What the store of the old node held, in case it has to go on.
+        /// What the old node's store contained, in case that node has to continue running.
         replicas: StoreContent,
     },
 }
@@ -66,22 +67,22 @@ pub enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreContent {
-    /// Not yet.
+    /// The store has never contained a replica.
     Nothing,
-    /// It does, or did.
+    /// The store contains replicas, or has in the past.
     Replicas,
-    /// It does, and corruption hides some keys: the node needs a replacement.
+    /// The store contains replicas, but corruption hides some keys, so the node must be replaced.
     #[serde(rename = "damaged")]
     Corrupt,
 }
 
-/// The part of the file that all formats have.
+/// The format number, which every version of the identity file contains.
 #[derive(Deserialize)]
 struct Numbered {
     format: u32,
 }
 
-/// The file as it is written.
+/// The serialized form of the identity file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
@@ -91,7 +92,8 @@ struct Written {
     cluster: Option<String>,
     node: Option<u64>,
     shards: Option<u16>,
-    /// Whether the cluster began with one shard, and `shards` is the maximum.
+    /// Whether the cluster started with a single shard and grows by splitting, in which case
+    /// `shards` is the maximum count.
     grows: Option<bool>,
     factor: Option<u8>,
     holds: Option<StoreContent>,
@@ -99,7 +101,7 @@ struct Written {
 }
 
 impl Phase {
-    /// How the cluster is divided into shards; `None` before it belongs to one.
+    /// Returns the cluster's sharding scheme, or `None` if the node has not joined a cluster yet.
     pub fn sharding(&self) -> Option<Sharding> {
         match self {
             Phase::Joining => None,
@@ -114,7 +116,7 @@ impl IdentityFile {
     /// Reads the identity file, if there is one.
     ///
     /// # Errors
-    /// [`NodeError::IdentityFile`] if it cannot be read or is invalid.
+    /// Returns [`NodeError::IdentityFile`] if the file is unreadable or invalid.
     pub fn read(data_dir: &DataDir) -> Result<Option<IdentityFile>, NodeError> {
         let path = || data_dir.directory().join(FILE);
         let wrong = |detail: String| NodeError::IdentityFile { path: path(), detail };
@@ -160,7 +162,7 @@ impl IdentityFile {
         }
     }
 
-    /// A new identity with a random incarnation.
+    /// Creates a new identity with a random incarnation.
     pub fn draw(data_dir: &DataDir, phase: Phase) -> IdentityFile {
         IdentityFile { incarnation: Incarnation(data_dir.draw()), phase }
     }
@@ -253,10 +255,10 @@ impl Written {
     }
 }
 
-/// Refuses a directory that belongs to a node, for a server without a cluster.
+/// Checks that a standalone server is not being started on the directory of a cluster node.
 ///
 /// # Errors
-/// [`NodeError::OfCluster`].
+/// Returns [`NodeError::OfCluster`] if the directory belongs to a cluster node.
 pub fn refuse_directory_of_node(
     data_dir: &DataDir,
     store: &aryavarth::KvStore,
@@ -268,7 +270,7 @@ pub fn refuse_directory_of_node(
     }
 }
 
-/// Whether the identity file notes corruption that hides keys.
+/// Returns whether the identity file records that corruption hides some keys.
 pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
     matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
 }

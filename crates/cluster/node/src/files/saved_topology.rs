@@ -1,6 +1,6 @@
-//! The last known topology, in the file `cluster.topology`. A node without a replica of the meta
-//! group finds the other nodes by it when it starts. The file may be old or missing: nothing else
-//! depends on it.
+//! Caches the last known topology in the file `cluster.topology`. At startup, a node without a
+//! replica of the meta group uses it to find the other nodes. Nothing else depends on the file, so
+//! it may be stale or missing.
 
 use aryavarth_topology::Topology;
 
@@ -17,7 +17,8 @@ pub(crate) fn read(data_dir: &DataDir) -> Option<Topology> {
         .ok()
 }
 
-/// Writes the topology. A failed write is repeated with the next topology.
+/// Saves the topology. A failure is only logged, because the file is written again on the next
+/// topology change.
 pub(crate) fn write(data_dir: &DataDir, topology: &Topology) {
     if let Err(error) = try_write(data_dir, topology) {
         tracing::warn!(%error, "failed to write {FILE}");

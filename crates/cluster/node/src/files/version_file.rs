@@ -1,4 +1,5 @@
-//! The file `cluster.version`: a release needs at least this cluster version to use the directory.
+//! The file `cluster.version`, which records the minimum cluster version that a release must
+//! support to use the directory.
 
 use aryavarth_topology::{ClusterVersion, Error};
 use parking_lot::Mutex;
@@ -11,10 +12,11 @@ use crate::options::ClusterOptions;
 
 const FILE: &str = "cluster.version";
 
-/// Checks that this release may open the store of a directory. An older one could mistake new data for corruption.
+/// Checks that this release may open the store in a directory, since an older release could mistake
+/// newer data for corruption.
 ///
 /// # Errors
-/// If the release is too old or too new for the cluster of the directory.
+/// Fails if the release is too old or too new for the directory's cluster.
 pub(crate) fn check_directory(options: &ClusterOptions) -> Result<(), NodeError> {
     let required = VersionFile::open(options)?.version();
     let phase = IdentityFile::read(&options.data_dir)?.map(|it| it.phase);
@@ -26,18 +28,18 @@ pub(crate) fn check_directory(options: &ClusterOptions) -> Result<(), NodeError>
     Ok(())
 }
 
-/// The file of a node that runs.
+/// A running node's handle to its `cluster.version` file.
 pub(crate) struct VersionFile {
     data_dir: DataDir,
-    /// Locked while the file is written.
+    /// The version stored in the file. The lock is held while the file is being written.
     version: Mutex<ClusterVersion>,
 }
 
 impl VersionFile {
-    /// Reads the file. A directory without one has the first version.
+    /// Reads the version file. A directory without one is at the first cluster version.
     ///
     /// # Errors
-    /// If the file is invalid, or this release is too old for the directory.
+    /// Fails if the file is invalid or this release is too old for the directory.
     pub fn open(options: &ClusterOptions) -> Result<VersionFile, NodeError> {
         let data_dir = options.data_dir.clone();
         let invalid = |error: Error| NodeError::IdentityFile {
@@ -60,7 +62,8 @@ impl VersionFile {
         *self.version.lock()
     }
 
-    /// Makes the directory refuse releases before `version`, durably.
+    /// Durably raises the required version, so that releases older than `version` refuse to open
+    /// the directory.
     pub fn raise(&self, version: ClusterVersion) -> Result<(), NodeError> {
         let mut written = self.version.lock();
         if *written < version {

@@ -1,5 +1,5 @@
-//! Assesses the cluster: which copies are missing, which shards are down, and what the operator can
-//! do.
+//! Assesses the health of the cluster: which replicas are missing, which shards are down, and what
+//! the operator can do about it.
 //!
 //! ```text
 //!  heartbeats of all nodes ─▶ a voter of the meta group ─ assess ─▶ summary ─▶ all nodes, with the next answers
@@ -7,7 +7,8 @@
 //!                                                                     └─▶ CLUSTER STATUS, with all figures
 //! ```
 //!
-//! A pure function of the topology and the heartbeats, so that all commands agree.
+//! The assessment is a pure function of the topology and the heartbeats, so that all status
+//! commands give the same answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,16 +26,18 @@ use crate::status::{
 };
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// A shard without a leader is reported after this time: an election takes less.
+/// How long a shard must be leaderless before it is reported as an outage. A normal election takes
+/// less time than this.
 const ELECTION: Timeout = Timeout::from_secs(2);
-/// Up to this many shards or links are listed.
+/// Maximum number of shards or links that a report lists individually.
 const MAX_NAMED: usize = 8;
 
-/// What to do about shards without a majority. Only the operator knows whether the data still exists.
+/// The advice for shards that have lost their quorum. It covers both cases, because only the
+/// operator knows whether the data still exists.
 pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still have their data, run \
     `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
-/// The input of the assessment.
+/// The observations from which the cluster's health is assessed.
 pub(crate) struct Evidence<'n> {
     pub topology: &'n Topology,
     pub timing: Timing,
@@ -43,17 +46,18 @@ pub(crate) struct Evidence<'n> {
     pub node_reachability: BTreeMap<NodeId, Reachability>,
     /// Time since the last heartbeat of each node.
     pub silent_for: BTreeMap<NodeId, Duration>,
-    /// How long shards have had no leader.
+    /// How long each leaderless shard has been without a leader.
     pub leaderless: BTreeMap<ShardId, Duration>,
     /// The leader of each shard, and its report.
     pub led: BTreeMap<ShardId, (NodeId, &'n LeaderReport)>,
-    /// Nodes whose new copy of a shard made no progress.
+    /// Nodes on which a new replica has stopped making progress, with the affected shard.
     pub stalled: BTreeMap<NodeId, ShardId>,
     /// The peer addresses of processes that claim to be a node, and are not accepted.
     pub claimants: BTreeMap<NodeId, String>,
 }
 
-/// Why a follower could not replace another copy now, by the report of its leader, and by how long.
+/// Returns why a follower cannot currently replace another replica according to its leader's
+/// report, along with the length of its silence or lag.
 pub(crate) fn missing_for_leader(
     led: &LeaderReport,
     node: NodeId,
@@ -68,13 +72,13 @@ pub(crate) fn missing_for_leader(
     }
 }
 
-/// The nodes whose copies vote, but cannot replace another one yet.
+/// Returns the nodes whose replicas are voters but are still catching up.
 fn catching_up(copies: &Copies) -> impl Iterator<Item = u64> {
     copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
 }
 
-/// The nodes whose copies of data run, but cannot replace another one. A narrow link can make a copy
-/// silent, because its entries time out.
+/// Returns the nodes whose data replicas are running but cannot replace another replica. This
+/// includes silent replicas, because appends can time out on a slow link.
 fn nodes_behind(copies: &BTreeMap<ShardId, Copies>) -> BTreeSet<u64> {
     let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
     let missing = of_data.flat_map(|(_, copies)| &copies.missing);
@@ -89,7 +93,8 @@ impl Evidence<'_> {
 
     pub fn copies(&self, shard: ShardId, group: &Replicas) -> Copies {
         let led = self.led.get(&shard);
-        // During a move, the group is ahead of the topology.
+        // Prefer the leader's view of the voters, because the topology lags behind it during a
+        // move.
         let voters: BTreeSet<NodeId> = match led {
             Some((_, led)) => led.voters.iter().copied().map(NodeId).collect(),
             None => group.voters.clone(),
@@ -109,13 +114,13 @@ impl Evidence<'_> {
         copies
     }
 
-    /// How many copies a shard should have. The meta group has up to five.
+    /// Returns how many replicas a shard should have. The meta group can have up to five.
     fn wanted(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> usize {
         let factor = usize::from(self.topology.replication_factor().get());
         if shard == META_GROUP { factor.max(voters.len()) } else { factor }
     }
 
-    /// Why a copy does not count, if so.
+    /// Returns why the replica of `shard` on `node` does not count as live, or `None` if it does.
     fn missing(&self, shard: ShardId, node: NodeId) -> Option<MissingCopy> {
         let because = |reason, since: Option<Duration>| {
             let seconds = since.map(|since| since.as_secs());
@@ -150,7 +155,8 @@ impl Evidence<'_> {
         // A stall comes first, because it explains the missing copies and the outages that it causes.
         let mut problems: Vec<Problem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
-        // A claim may explain why its node is unreachable, and then has the better advice.
+        // List address claims early, because a claim may explain why its node is unreachable and
+        // then gives better advice.
         problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
         problems.extend(self.refused_connections(&unreachable));
@@ -175,12 +181,14 @@ impl Evidence<'_> {
             (true, false) => Condition::AtRisk,
             (true, true) => Condition::Ok,
         };
-        // A drain that waits endangers no shard.
+        // The remaining problems, such as a waiting drain, endanger no shard and so do not affect
+        // the overall state.
         problems.extend(self.waiting_drains());
         problems.extend(self.unconfirmed_claims(|node| !self.is_unreachable(node)));
         problems.extend(self.credential_notices());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
-        // The data and the member list of a replicated server move together.
+        // A replicated server moves its data and its member list together, so report them as one
+        // move.
         let moves = self.mode().choose(moves, moves.min(1));
         let behind = nodes_behind(&copies);
         Summary { state, moves, problems, outages, behind, unreachable }
@@ -214,7 +222,8 @@ impl Evidence<'_> {
             || stalls.iter().all(Option::is_some)
     }
 
-    /// Only a leader knows whether its followers could take over, so a group without one is a risk.
+    /// Reports groups that are holding an election. They count as a risk, because only a leader
+    /// knows whether its followers could take over.
     fn elections(&self) -> Option<Problem> {
         let groups = self.topology.groups().map(|(shard, _)| shard);
         let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
@@ -269,7 +278,7 @@ impl Evidence<'_> {
         problems
     }
 
-    /// Problems of single nodes.
+    /// Returns the problems that concern individual nodes.
     fn node_problems(
         &self,
         copies: &BTreeMap<ShardId, Copies>,
@@ -294,7 +303,8 @@ impl Evidence<'_> {
             !matches!(reason, Missing::Silent | Missing::Behind)
                 || self.stall(NodeId(*node)).is_none()
         });
-        // A full disk stops writes before it stops replicas.
+        // Report a full disk even if no replica is missing, because it blocks writes before it
+        // stops replicas.
         for (node, _) in self
             .heartbeats
             .iter()
@@ -343,7 +353,8 @@ impl Evidence<'_> {
                          run `aryavarth cluster recover`"
                             .to_owned()
                     }
-                    // Data that only lost nodes have cannot be restored.
+                    // Do not suggest removal during an outage, because data that only the lost
+                    // nodes hold could not be restored.
                     [_, ..] => {
                         format!("start it again: {} down because copies are missing", self.mode().choose("shards are", "the server is"))
                     }
@@ -380,9 +391,10 @@ impl Evidence<'_> {
         Problem { what: format!("{name}: {what}"), action: Some(action) }
     }
 
-    /// The state of a removed node that still has replicas, and what ends it.
+    /// Describes a removed node that still has replicas, and the action that resolves this.
     fn removed(&self, node: NodeId, copies: &str) -> (String, String) {
-        // With enough nodes no place is kept, and the placement takes long to compute.
+        // Computing the placement is expensive, so skip it when there are enough nodes that no
+        // removed node keeps its replicas.
         let has_few = self.topology.nodes_in(NodeState::Active).len() < MAX_VOTERS;
         let wanted = if has_few { wanted(self.topology) } else { BTreeMap::new() };
         let keeps =
@@ -393,7 +405,8 @@ impl Evidence<'_> {
                 format!("removed, {copies} not replaced yet"),
                 "wait until other nodes have replaced them".to_owned(),
             ),
-            // Only an operator knows that no new node will come.
+            // Leave the decision to the operator, who alone knows whether a replacement node will
+            // join.
             [META_GROUP] if self.is_meta_large_enough() => (
                 format!(
                     "removed, and {} keeps its place for another node",
@@ -408,7 +421,7 @@ impl Evidence<'_> {
         }
     }
 
-    /// Whether the meta group has enough voters without the removed ones.
+    /// Returns whether the meta group has enough voters without counting removed nodes.
     fn is_meta_large_enough(&self) -> bool {
         let active = self.topology.nodes_in(NodeState::Active);
         let group = self.topology.replicas(META_GROUP);
@@ -416,10 +429,10 @@ impl Evidence<'_> {
         group.is_some_and(|group| group.voters.intersection(&active).count() >= required)
     }
 
-    /// Draining nodes that keep copies, because too few nodes are active.
+    /// Reports draining nodes that must keep their replicas because too few nodes are active.
     fn waiting_drains(&self) -> Vec<Problem> {
         let draining = self.topology.nodes_in(NodeState::Draining);
-        // The placement takes long to compute.
+        // Return early if possible, because computing the placement is expensive.
         if draining.is_empty() || self.topology.nodes_in(NodeState::Active).len() >= MAX_VOTERS {
             return Vec::new();
         }
@@ -451,7 +464,8 @@ impl Evidence<'_> {
         })
     }
 
-    /// Reports that the only node of this cluster has found that it was meant to be part of another one.
+    /// Reports a single-node cluster whose node has discovered that it was meant to join a
+    /// different cluster.
     fn second_cluster(&self) -> Option<Problem> {
         let is_alone = self.topology.nodes().len() == 1;
         let mut findings = self.heartbeats.values().filter_map(|it| it.second_cluster.clone());
@@ -459,14 +473,14 @@ impl Evidence<'_> {
         Some(Problem { what: "clients may find two clusters".to_owned(), action: Some(action) })
     }
 
-    /// How to get another active node.
+    /// Returns advice on how to get another active node.
     fn more_nodes_advice(&self) -> String {
         let mut draining = self.topology.nodes_in(NodeState::Draining).into_iter();
         let running = draining.find(|node| self.is_reachable(*node));
         running.map_or_else(|| ADD_NODE_ADVICE.to_owned(), undrain_advice)
     }
 
-    /// Nodes that do not receive new copies.
+    /// Reports nodes on which a new replica is making no progress.
     fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
         let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
         reachable.map(|(node, shard)| {
@@ -478,7 +492,7 @@ impl Evidence<'_> {
         })
     }
 
-    /// Links that are cut, and nodes whose large packets are lost.
+    /// Reports broken links between nodes, and nodes whose large packets are being lost.
     fn network_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut cut_links = BTreeSet::new();
@@ -504,7 +518,7 @@ impl Evidence<'_> {
         problems
     }
 
-    /// Nodes whose repairs have found no intact record yet.
+    /// Reports nodes with corrupt records for which no intact copy has been found yet.
     pub(super) fn corrupt_records(&self) -> impl Iterator<Item = Problem> {
         let corrupt = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.has_corrupt_records && self.is_reachable(**node)
@@ -517,7 +531,7 @@ impl Evidence<'_> {
         })
     }
 
-    /// What comparisons of replicas have found.
+    /// Reports the mismatches found by comparing replicas.
     fn differing_replicas(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut disputed = BTreeSet::new();
@@ -550,7 +564,7 @@ impl Evidence<'_> {
         problems
     }
 
-    /// Nodes with a wrong clock.
+    /// Reports nodes whose wall clock is wrong.
     fn clock_problems(&self) -> impl Iterator<Item = Problem> {
         let wrong = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.clock.is_wrong() && self.is_reachable(**node)
@@ -562,8 +576,8 @@ impl Evidence<'_> {
         })
     }
 
-    /// Nodes that have announced their end, and do not count as unreachable yet. A rolling restart
-    /// must not go on meanwhile.
+    /// Reports nodes that have announced their shutdown but do not count as unreachable yet, so
+    /// that a rolling restart waits for them.
     fn stopping_nodes(&self) -> impl Iterator<Item = Problem> {
         let is_stopping = |(node, heartbeat): &(&NodeId, &&Heartbeat)| {
             heartbeat.leaving
@@ -577,7 +591,7 @@ impl Evidence<'_> {
         self.heartbeats.iter().filter(is_stopping).map(problem)
     }
 
-    /// Nodes with a slow disk.
+    /// Reports nodes whose disk is slow.
     fn slow_disks(&self) -> impl Iterator<Item = Problem> {
         let slow = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.slow_sync_ms > 0 && self.is_reachable(**node)
@@ -593,10 +607,12 @@ impl Evidence<'_> {
         })
     }
 
-    /// Nodes that could not take over the searches of another. A rolling restart must not go on meanwhile.
+    /// Reports nodes whose search indexes are not ready to take over another node's queries, so
+    /// that a rolling restart waits for them.
     fn search_problems(&self) -> impl Iterator<Item = Problem> {
         let reachable = || self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
-        // After `FT.CREATE`, all nodes are building.
+        // Report nothing unless some node is ready, because all nodes build the index at the same
+        // time after `FT.CREATE`.
         let has_ready = reachable().any(|(_, heartbeat)| heartbeat.search.is_ready());
         reachable().filter(move |_| has_ready).filter_map(|(node, heartbeat)| {
             let (state, action) = match heartbeat.search {
@@ -611,13 +627,13 @@ impl Evidence<'_> {
         })
     }
 
-    /// A node with its address.
+    /// Formats a node's id and client address for display.
     pub(super) fn name(&self, node: NodeId) -> String {
         let address = self.topology.node(node).map(|node| node.client.to_string());
         address.map_or(format!("node {node}"), |at| format!("node {node} ({at})"))
     }
 
-    /// Shards have fewer copies than wanted, because there are too few nodes.
+    /// Reports shards that are under-replicated because the cluster has too few nodes.
     fn want_of_nodes(&self, copies: &BTreeMap<ShardId, Copies>) -> Option<Problem> {
         let held = |copies: &Copies| copies.live.len() + copies.missing.len();
         let few = copies.values().filter(|copies| held(copies) < copies.wanted);
@@ -627,7 +643,8 @@ impl Evidence<'_> {
         let active = self.topology.nodes_in(NodeState::Active).len();
         let action = (active < wanted).then(|| {
             let advice = self.more_nodes_advice();
-            // A lower factor must not cost any shard a copy. After a recovery, a further node has one.
+            // Only suggest a lower replication factor if no shard would lose a replica. After a
+            // recovery, an additional node may hold one.
             let has_as_many = |copies: &Copies| copies.live.len() + copies.missing.len() == held;
             match active <= held && copies.values().all(has_as_many) {
                 true => format!(
@@ -665,7 +682,7 @@ impl Evidence<'_> {
         self.topology.mode()
     }
 
-    /// Names what these groups store.
+    /// Describes the data that these groups store, for use in a message.
     fn contents(&self, shards: &[ShardId]) -> String {
         match (self.mode(), shards.iter().max()) {
             (Mode::Replicated, Some(shard)) => Mode::Replicated.name(*shard),
@@ -673,7 +690,7 @@ impl Evidence<'_> {
         }
     }
 
-    /// Names what becomes unavailable if these groups stop.
+    /// Describes what becomes unavailable if these groups stop, for use in a message.
     fn service(&self, shards: &[ShardId]) -> String {
         match (self.mode(), shards) {
             (Mode::Sharded, _) => all(shards),
@@ -697,7 +714,7 @@ pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
     outages.iter().any(|outage| outage.reason == OutageReason::NoMajority)
 }
 
-/// Shards by number, or their count if there are many.
+/// Formats a list of shard numbers, or just their count if there are many.
 fn all(shards: &[ShardId]) -> String {
     let name = |shard: &ShardId| match *shard {
         META_GROUP => "meta".to_owned(),

@@ -12,21 +12,21 @@ use crate::certificates::RELOAD;
 use crate::health::assessment::{Evidence, lacks_majority};
 use crate::status::{Cause, Diagnosis, Problem, ShardOutage};
 
-/// Maximum number of problems about nodes that run, but do not accept a connection.
+/// Maximum number of problems to report about running nodes that reject connections.
 const MAX_REFUSALS: usize = 8;
 
 /// Replaces the advice to recover if the nodes of the missing majority are all still running.
 const MISCONFIGURED_MAJORITY_ADVICE: &str = "the missing nodes are running but cannot connect, so \
     no recovery is needed: correct the settings as described below";
 
-/// What the cluster can do about a node whose data does not return.
+/// The fallback available to the operator if a node's data never comes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastResort {
     /// The other nodes hold a copy of all its data, so the node can be removed without a loss.
     Remove,
     /// The node may have data that no other node has.
     Wait,
-    /// A majority is missing, so only a recovery helps.
+    /// The quorum is lost, so the only option is a forced recovery.
     Recover,
 }
 
@@ -102,8 +102,9 @@ impl Evidence<'_> {
     }
 }
 
-/// Returns a diagnosis as a problem of its own. `name` is the node with its address. The advice
-/// never includes a removal, because the caller does not know whether the node's data is needed.
+/// Converts a diagnosis into a standalone problem. `name` is the node's display name, including its
+/// address. The advice never suggests removal, because the caller does not know whether the node's
+/// data is needed.
 pub(crate) fn problem(name: &str, diagnosis: &Diagnosis) -> Problem {
     Problem {
         what: format!("{name}: {}", describe(diagnosis)),

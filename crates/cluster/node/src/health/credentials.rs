@@ -16,7 +16,7 @@ use crate::certificates::{ExpiringCertificate, RELOAD};
 use crate::health::assessment::Evidence;
 use crate::status::Problem;
 
-/// Maximum number of certificates, or of nodes, that one list names.
+/// Maximum number of certificates or nodes to list in one report.
 const MAX_NAMED: usize = 12;
 
 impl Evidence<'_> {
@@ -27,7 +27,7 @@ impl Evidence<'_> {
         problems
     }
 
-    /// Returns the problems with credentials that endanger nothing yet.
+    /// Returns the credential problems that need attention but do not affect connections yet.
     pub(super) fn credential_notices(&self) -> Vec<Problem> {
         let mut problems = self.certificate_problems(|it| !it.prevents_connections());
         problems.extend(self.secret_rotation());

@@ -1,8 +1,8 @@
-//! How long the syncs of this node's log take.
+//! Tracks the sync latency of this node's log in order to detect a slow disk.
 //!
-//! A leadership transfer needs three syncs on the new leader within half a second. On a slow disk it
-//! times out, and meanwhile the shard takes no writes. So a node reports a slow disk, and gets no
-//! leadership from a node with a faster one.
+//! A leadership transfer requires three syncs on the new leader within half a second. On a slow
+//! disk the transfer times out, and the shard accepts no writes until it does. A node therefore
+//! reports a slow disk, so that nodes with faster disks do not transfer leadership to it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,16 +11,18 @@ use aryavarth_replication::{Timeout, Timing};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A disk is slow if its syncs typically take this long. It scales like the timeout of a transfer.
+/// The median sync latency at which a disk is considered slow. It scales with the leadership
+/// transfer timeout.
 const SLOW: Timeout = Timeout::from_millis(150);
-/// Number of syncs that are remembered.
+/// Number of recent sync latencies to keep.
 const REMEMBERED: usize = 9;
-/// Fewer syncs may have been slow by chance.
+/// Minimum number of samples needed to call a disk slow, because fewer could be slow by chance.
 const LEAST: usize = 3;
-/// Older syncs say nothing: an idle node does not sync.
+/// Age after which a sample is ignored. An idle node does not sync, so old samples would otherwise
+/// never be replaced.
 const OUTDATED: Duration = Duration::from_secs(120);
 
-/// The last syncs, and when they ended.
+/// The completion times and latencies of the most recent syncs.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpeed(Mutex<VecDeque<(Instant, Duration)>>);
 
@@ -34,7 +36,7 @@ impl DiskSpeed {
         syncs.push_back((now, took));
     }
 
-    /// The median duration of the last syncs, if the disk is slow.
+    /// Returns the median latency of recent syncs if the disk is slow, and `None` otherwise.
     pub fn slow_sync(&self, now: Instant, timing: Timing) -> Option<Duration> {
         let syncs = self.0.lock();
         let recent = syncs.iter().filter(|(at, _)| now.saturating_duration_since(*at) < OUTDATED);

@@ -1,4 +1,4 @@
-//! The condition of this node: its disk, its network, its clock and its replicas.
+//! Tracks the health of this node's disk, network, clock and replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) enum Liveness {
     Ending,
 }
 
-/// What this node has found out about itself.
+/// The results of this node's own health checks.
 pub(crate) struct LocalHealth {
     context: NodeContext,
     node: Arc<Node>,
@@ -33,7 +33,7 @@ pub(crate) struct LocalHealth {
     shared_clock: Arc<SharedClock>,
     disk_speed: Arc<DiskSpeed>,
     watchdog: Arc<Watchdog>,
-    /// Replicas that have not caught up yet since the start.
+    /// Number of replicas that have not caught up since startup.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
     /// Since when every report has found the disk full.
@@ -70,7 +70,7 @@ impl LocalHealth {
         }
     }
 
-    /// Whether this node must hand over the shards that it leads.
+    /// Returns whether this node is unfit to lead and must hand over its shards.
     pub(crate) fn forbids_leading(&self) -> bool {
         self.shared_clock.reading().is_wrong() || self.loses_large_packets()
     }
@@ -81,8 +81,9 @@ impl LocalHealth {
         }
     }
 
-    /// The shards to hand to a node with ready search indexes. Those that this node led before the
-    /// build stay: all nodes build a new index, and the first to finish must not get all shards.
+    /// Returns the shards to hand over to a node whose search indexes are ready. Shards that this
+    /// node already led before the build are excluded, because all nodes build a new index
+    /// concurrently and the first to finish must not receive every shard.
     pub(crate) fn elected_while_building(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
         if !shards.is_empty() && self.context.host.search_state().is_ready() {
@@ -91,14 +92,14 @@ impl LocalHealth {
         shards.clone()
     }
 
-    /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
+    /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
     pub(crate) fn clock_error(&self) -> Option<i64> {
         self.shared_clock.wall_error()
     }
 
-    /// What this node reports about its own fitness.
+    /// Returns the health report that this node sends to others.
     pub(crate) fn report(&self) -> Health {
-        // An idle group has applied all its entries.
+        // Idle groups need no check, because they have applied all of their entries.
         let groups =
             if self.node.idle_period().is_some() { Vec::new() } else { self.node.groups() };
         let blocked = groups.iter().filter(|group| group.is_blocked());
@@ -120,18 +121,18 @@ impl LocalHealth {
         }
     }
 
-    /// Whether a test has shown that the large packets of this node are lost.
+    /// Returns whether a probe has shown that this node's large packets are being lost.
     pub(crate) fn loses_large_packets(&self) -> bool {
         *self.large_packets.lock() == LargePackets::Lost
     }
 
-    /// Milliseconds that a sync takes here, if the disk is slow.
+    /// Returns the median sync latency in milliseconds if the disk is slow, and 0 otherwise.
     pub(crate) fn slow_sync_ms(&self) -> u64 {
         let slow = self.disk_speed.slow_sync(Instant::now(), self.context.options.timing);
         slow.map_or(0, |sync| sync.as_millis() as u64)
     }
 
-    /// Replicas that have not caught up yet since the start.
+    /// Returns the number of replicas that have not caught up since startup.
     pub(crate) fn replicas_behind(&self) -> usize {
         self.behind.load(Ordering::Relaxed)
     }
@@ -150,9 +151,11 @@ impl LocalHealth {
         store.room().after_compaction(Claim::Growth) == 0 || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
-    /// Whether this node leads a group whose other disks are full too. Such a leader does not report
-    /// its own disk: the replicas use their reserves at slightly different times, so the leadership
-    /// would keep moving between them, and disconnect the clients that are freeing space.
+    /// Returns whether this node leads a group whose other disks are full too.
+    ///
+    /// Such a leader does not report its own full disk. The replicas use their reserves at slightly
+    /// different times, so leadership would otherwise keep moving between them and disconnect the
+    /// clients that are freeing space.
     fn leads_full_group(&self) -> bool {
         let is_led = |group: &Group| self.context.shards.of(group.shard()).lease().is_some();
         let groups = self.node.groups();
@@ -160,17 +163,18 @@ impl LocalHealth {
         groups.iter().any(|group| group.shard() != META_GROUP && is_led(group) && is_full(group))
     }
 
-    /// Whether replicas here have stopped because the disk is full.
+    /// Returns whether local replicas have stopped because the disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
-    /// Sets what heartbeats say about the backup of this node.
+    /// Sets or clears the backup problem that this node reports in its heartbeats.
     pub(crate) fn report_backup_problem(&self, problem: Option<String>) {
         *self.backup_problem.lock() = problem;
     }
 
-    /// Whether the disk has enough space to reopen a group. Logs a warning once if not.
+    /// Returns whether the disk has enough space to reopen a group, and logs a warning once if it
+    /// does not.
     pub(crate) fn has_disk_space(&self) -> bool {
         let store = &self.context.store;
         if store.takes_removes() {
@@ -188,8 +192,8 @@ impl LocalHealth {
         false
     }
 
-    /// Ends the node if its store accepts no more writes: after a failed sync nothing is durable
-    /// until the store is reopened.
+    /// Shuts the node down if its store no longer accepts writes. After a failed sync, nothing can
+    /// be made durable until the store is reopened.
     pub(crate) fn end_if_failed(&self) -> Liveness {
         if self.lifetime.is_stopping() {
             return Liveness::Ending;

@@ -1,13 +1,13 @@
-//! The state of the cluster, for operators.
+//! Assesses the health of the cluster for operators.
 //!
 //! | file | what |
 //! |---|---|
-//! | `assessment.rs` | missing copies, shards that are down, and what to do about them |
+//! | `assessment.rs` | missing replicas, unavailable shards, and what to do about them |
 //! | `causes.rs` | why nodes are unreachable, and the remedy for each cause |
-//! | `credentials.rs` | certificates that expire, and the progress of a rotation of the secret |
-//! | `disk_speed.rs` | whether the disk of this node is slow |
-//! | `local.rs` | what this node has found out about itself |
-//! | `packet_loss.rs` | whether the large packets of this node are lost |
+//! | `credentials.rs` | expiring certificates, and the progress of a secret rotation |
+//! | `disk_speed.rs` | detects a slow disk on this node |
+//! | `local.rs` | the results of this node's own health checks |
+//! | `packet_loss.rs` | detects the loss of large packets sent by this node |
 //! | `profiles.rs` | the settings and users of all nodes |
 
 pub(crate) mod assessment;

@@ -1,11 +1,12 @@
-//! Finds out whether the large packets of this node are lost, as with a wrong MTU.
+//! Detects whether this node's large packets are being lost, as happens with a misconfigured MTU.
 //!
 //! ```text
 //!  entries not acknowledged, or heartbeats not answered ─▶ a small and a large request to each peer
 //!                                  only small ones arrive ─▶ unfit to lead, until large ones arrive again
 //! ```
 //!
-//! Such a node looks healthy to Raft. It would be given its leaderships back, and block them again.
+//! Such a node looks healthy to Raft. Without this check, it would be given leadership of its
+//! shards again and would keep blocking them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,19 +22,20 @@ use crate::peers::Peers;
 use crate::tasks::spawn;
 
 const INTERVAL: Timeout = Timeout::from_millis(500);
-/// The length of a large request: more than a jumbo frame.
+/// Size of the large probe request in bytes, chosen to exceed a jumbo frame.
 const LARGE: usize = 16 << 10;
-/// Maximum number of peers that are asked.
+/// Maximum number of peers to probe.
 const MAX_PEERS: usize = 8;
 
-/// What becomes of the large packets of this node.
+/// Whether large packets sent by this node reach its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LargePackets {
     #[default]
     Arrive,
-    /// Entries were lost, and no test has a result yet. The node takes no leadership.
+    /// Entries have been lost, but no probe has completed yet. The node does not accept leadership
+    /// transfers.
     InDoubt,
-    /// The node also hands over its leaderships.
+    /// Large packets are known to be lost, so the node hands over the shards that it leads.
     Lost,
 }
 
@@ -95,7 +97,7 @@ impl PacketLossWatcher {
                 LargePackets::InDoubt | LargePackets::Lost => {}
             }
             let Some(found) = self.test_all(&peers).await else {
-                // These peers may have left the cluster.
+                // No peer responded, so refresh the list in case they have left the cluster.
                 peers = self.peers_in(&groups);
                 continue;
             };
@@ -115,7 +117,8 @@ impl PacketLossWatcher {
         members.map(|it| it.node).filter(|node| *node != self.knowledge.id()).collect()
     }
 
-    /// The result for most of the peers that receive small requests; `None` if there are none.
+    /// Probes the peers and returns the majority result among those that receive small requests, or
+    /// `None` if none does.
     async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePackets> {
         let begin =
             |peer: &NodeId| spawn(test(Arc::clone(&self.node), Arc::clone(&self.peers), *peer));

@@ -14,7 +14,8 @@ use crate::status::ClusterStatus;
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// The profiles of the reachable nodes. A group is left out if its first node does not answer.
+/// Collects the settings and users of the reachable nodes, grouped by digest. A group is omitted if
+/// its first node does not respond.
 pub(crate) async fn collect(
     host: &Arc<dyn Host>,
     peers: &Arc<Peers>,

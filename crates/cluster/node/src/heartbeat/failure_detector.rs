@@ -1,12 +1,13 @@
-//! The failure detector: which nodes answer, and which shards have a leader.
+//! The failure detector, which determines which nodes are reachable and which shards have a leader.
 //!
 //! ```text
 //!  heartbeats ─▶ look ─▶ reachable, unreachable, lost               changes are logged
 //!                   └──▶ shards without a leader ─▶ summarize ─▶ all nodes
 //! ```
 //!
-//! The voters of the meta group receive the heartbeats of all nodes. All nodes show the summary of
-//! its leader.
+//! The voters of the meta group receive heartbeats from all nodes. They periodically look at these
+//! to classify each node as reachable, unreachable or lost, and to find the shards without a
+//! leader. The meta group's leader then computes a health summary, which every node displays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,8 @@ use crate::meta_group::MetaGroup;
 use crate::status::{Condition, Diagnosis, OutageReason, Problem, ShardOutage, Summary};
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// After this long without a summary from the leader of the meta group, a node makes its own.
+/// How long a node waits for a health summary from the meta group's leader before it computes its
+/// own.
 const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
 
 /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
@@ -37,7 +39,7 @@ pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
         return false;
     }
     let now = Instant::now();
-    // After a start, other nodes may not have sent their first heartbeat yet.
+    // Right after startup, other nodes may not have sent their first heartbeat yet.
     let fresh = knowledge.since.elapsed() < known.timing.of(FAILURE_TIMEOUT);
     let reachability = |node: &Node| match (
         node.state,
@@ -71,7 +73,8 @@ pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
     changed
 }
 
-/// Updates the summary, if this node leads the meta group or its leader is silent.
+/// Recomputes the health summary if this node leads the meta group or has not heard from its
+/// leader.
 pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
     let leads = meta.is_led_here();
     let mut known = knowledge.lock();
@@ -86,7 +89,8 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
         Some(topology) if votes_in_meta(&known, knowledge.id()) => {
             known.evidence(topology, Instant::now()).summary()
         }
-        // This node has just started.
+        // This node started or got a response only recently, so it is too early to conclude that it
+        // is partitioned.
         Some(_)
             if known.answered.unwrap_or(knowledge.since).elapsed()
                 < known.timing.of(SUMMARY_TIMEOUT) =>
@@ -101,7 +105,7 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
     known.well_at = known.revision().filter(|_| is_well).map(Visit::now);
 }
 
-/// Publishes a summary.
+/// Stores and publishes the cluster's health summary if it has changed.
 pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Summary) {
     if known.summary != summary {
         let has_begun = lacks_majority(&summary.outages) && !lacks_majority(&known.summary.outages);
@@ -120,13 +124,14 @@ impl Known {
         self.summarized.is_some_and(|at| at.elapsed() < self.timing.of(SUMMARY_TIMEOUT))
     }
 
-    /// Whether a new summary would repeat the last one. Only problems and moves depend on the time.
+    /// Returns whether the last summary was healthy and its inputs are unchanged. It can then be
+    /// reused, because only problems and moves depend on the current time.
     fn is_still_well(&self) -> bool {
         let both = self.well_at.as_ref().zip(self.revision());
         both.is_some_and(|(last, revision)| last.covers(&revision, self.leaders.len()))
     }
 
-    /// Records since when shards have had no leader.
+    /// Records the time at which each leaderless shard lost its leader.
     fn note_leaderless(&mut self, topology: &Topology, now: Instant) {
         let revision = self.revision();
         if revision.is_some() && revision == self.leaderless_from {
@@ -147,7 +152,7 @@ impl Known {
         }
     }
 
-    /// Updates the new copies without progress.
+    /// Updates the set of new replicas that are making no progress.
     pub(crate) fn find_stalled_copies(&mut self, topology: &Topology, now: Instant) {
         let mut copies = std::mem::take(&mut self.stalled_copies);
         let answers = |node| self.is_reachable(node);
@@ -173,7 +178,7 @@ impl Known {
     }
 }
 
-/// The summary of a node that no voter of the meta group answers.
+/// Returns the health summary for a node that gets no response from any voter of the meta group.
 fn cut_off(topology: &Topology) -> Summary {
     let shards = topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP);
     let outage = |shard: ShardId| ShardOutage { shard: shard.0, reason: OutageReason::NoMajority };
@@ -198,7 +203,7 @@ fn cut_off(topology: &Topology) -> Summary {
     }
 }
 
-/// Adds to the summary of a node that is cut off why it cannot connect to each voter.
+/// Extends a partitioned node's summary with the reason why it cannot connect to each voter.
 fn with_own_probes(mut summary: Summary, myself: NodeId, known: &Known) -> Summary {
     for (node, cause) in &known.probes {
         let Some(member) = known.topology.as_ref().and_then(|it| it.node(*node)) else { continue };
@@ -238,7 +243,7 @@ fn log_changes(
                     "node {node} ({address}) unreachable: no heartbeat for {silent:.1?}"
                 );
             }
-            // A new node was not away.
+            // Do not log a newly joined node as having come back.
             (_, Reachability::Reachable) => {
                 let away = known.last_seen.away(*node).filter(|away| !away.is_zero());
                 let Some(away) = away else { continue };

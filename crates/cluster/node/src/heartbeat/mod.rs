@@ -1,23 +1,23 @@
-//! Heartbeats: each node reports its state to the voters of the meta group, and learns from their
-//! answers.
+//! Cluster heartbeats, with which each node reports its state to the voters of the meta group and
+//! learns the cluster's state from their responses.
 //!
 //! ```text
 //!  node ── run, addresses, epoch, shards that it leads ──▶ each voter of the meta group
 //!       ◀── newer topology, leaders, which nodes answer ───
 //! ```
 //!
-//! So each of these few voters knows all nodes and can take over at once. Other nodes need not talk
-//! to each other.
+//! Each of these few voters therefore knows the state of every node and can take over as leader
+//! immediately. The other nodes do not need to exchange heartbeats with each other.
 //!
 //! | file | what |
 //! |---|---|
-//! | `sender.rs` | heartbeat interval; what a node reports |
-//! | `survey.rs` | the part of a heartbeat that needs a visit of all groups |
-//! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
-//! | `failure_detector.rs` | which nodes answer, which shards have a leader |
-//! | `prober.rs` | finds out why a node does not answer |
+//! | `sender.rs` | the heartbeat interval and the contents of a heartbeat |
+//! | `survey.rs` | the part of a heartbeat that requires visiting all groups |
+//! | `receiver.rs` | processes incoming heartbeats and the responses to outgoing ones |
+//! | `failure_detector.rs` | determines which nodes are reachable and which shards have a leader |
+//! | `prober.rs` | finds out why a node does not respond |
 //! | `moved_nodes.rs` | reconnects this node with the others after addresses have changed |
-//! | `service.rs` | the parts of a member that fill heartbeats, or learn from them |
+//! | `service.rs` | the components that produce or consume heartbeats |
 
 pub(crate) mod failure_detector;
 mod moved_nodes;
@@ -43,17 +43,18 @@ impl Digests {
     }
 }
 
-/// Whether the sender of these reports leads a group whose replicas are moving.
+/// Returns whether the sender of these reports leads a group whose replicas are being moved.
 fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
     let mut led = reports.iter().filter_map(|led| topology?.replicas(ShardId(led.shard)));
     led.any(|group| group.running.is_some())
 }
 
-/// Why the sender of a heartbeat must end, if the topology no longer has it. While a shard is down,
-/// a removed node with keys goes on, so that a recovery can use them.
+/// Returns the shutdown message for a heartbeat sender that has been removed from the topology.
+/// While any shard is down, a removed node that still has keys is left running, so that a recovery
+/// can use them.
 fn removal_notice(known: &Known, myself: NodeId, node: NodeId, has_keys: bool) -> Option<String> {
     let topology = known.topology.as_ref().filter(|it| is_removed(it, node))?;
-    // Other nodes answer with the topology, in which the sender finds the voters.
+    // Non-voters respond with the topology instead, from which the sender can find the voters.
     if !votes_in_meta(known, myself) {
         return None;
     }
@@ -68,7 +69,7 @@ fn removal_notice(known: &Known, myself: NodeId, node: NodeId, has_keys: bool) -
     Some(format!("node {node} was removed from the cluster: {advice}"))
 }
 
-/// Whether a removed node may return: no other node could take over its replicas.
+/// Returns whether a removed node may rejoin because no other node could take over its replicas.
 pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
     topology.corruption(node).is_none() && keeps_place(topology, node)
 }

@@ -20,7 +20,7 @@ use crate::messages::{PeerRequest, PeerResponse};
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// A process to which this node sends its claim.
+/// A process to which this node announces its identity and current address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     /// An entry of the `join` setting, which may be a name with several addresses.
@@ -29,12 +29,12 @@ enum Target {
     Member(String),
 }
 
-/// Sends the claims of a running node, and acts on the verdicts.
+/// Announces a running node's address to other members and acts on their responses.
 pub(crate) struct MovedNodeFinder {
     service: Arc<HeartbeatService>,
-    /// The peer addresses that the operator gave at the start.
+    /// The peer addresses that the operator configured at startup.
     contacts: Arc<[String]>,
-    /// Targets that have not answered their last claim yet.
+    /// Targets to which an address claim is currently in flight.
     under_way: Mutex<BTreeSet<Target>>,
     /// The addresses of the processes whose objection has been logged.
     logged: Mutex<BTreeSet<String>>,
@@ -53,15 +53,16 @@ impl MovedNodeFinder {
         }
     }
 
-    /// Looks for the other nodes at the entries of `join`, if no voter answers or if the topology
-    /// does not have the address of this node yet. Returns at once.
+    /// Starts looking for other nodes at the `join` addresses if no voter responds or the topology
+    /// does not contain this node's current address yet. Returns immediately.
     pub(crate) fn search_if_needed(self: &Arc<Self>) {
         if self.service.knowledge.misses_voters() || self.service.addresses.own_claim().has_moved {
             self.contacts.iter().for_each(|contact| self.start(Target::Contact(contact.clone())));
         }
     }
 
-    /// Asks a member that has refused the address of this node to reconsider. Returns at once.
+    /// Sends an address claim to a member that has rejected this node's address. Returns
+    /// immediately.
     pub(crate) fn appeal_to(self: &Arc<Self>, member: NodeId) {
         if let Some(address) = self.service.node.roster().address(member) {
             self.start(Target::Member(address));
@@ -96,7 +97,7 @@ impl MovedNodeFinder {
         }
     }
 
-    /// Sends the claim of this node, and reports an objection to the operator.
+    /// Sends this node's address claim to `address`, and reports any objection to the operator.
     async fn claim_at(&self, address: &str) -> Option<Verdict> {
         let context = &self.service.context;
         let node = self.service.knowledge.id();
@@ -104,7 +105,8 @@ impl MovedNodeFinder {
         let verdict = claims::ask(&context.options, Some(node), claim, address).await?;
         match &verdict {
             Verdict::Accepted(_) => {}
-            // A node that its cluster accepts stays, because the other process may be the copy.
+            // Shut down only if the cluster is not responding to this node. Otherwise, the other
+            // process may be the copy.
             Verdict::Duplicate { running_at } if self.service.knowledge.misses_voters() => {
                 let running_at = running_at.clone();
                 let directory = context.options.data_dir.directory().to_owned();

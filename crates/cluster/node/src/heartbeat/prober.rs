@@ -29,9 +29,9 @@ const MAX_CONCURRENT: usize = 32;
 /// Why a node is probed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Suspicion {
-    /// Its heartbeats, or its answers to those of this node, do not arrive.
+    /// The node's heartbeats, or its responses to our heartbeats, are not arriving.
     Silent,
-    /// It may be healthy, but there are signs that this node cannot connect to it.
+    /// The node may be healthy, but there are signs that we cannot connect to it.
     Unconfirmed,
 }
 
@@ -103,9 +103,10 @@ impl PeerProber {
         let previous = known.probes.get(&node).copied();
         match (previous, found) {
             (_, None) => _ = known.probes.remove(&node),
-            // A process that has founded a second cluster by mistake exits as soon as a node of the
-            // first one calls it. It would be missed if the failures after its exit replaced the
-            // finding, and the operator would be advised to start it again.
+            // Keep the earlier finding. A process that has bootstrapped a second cluster by mistake
+            // exits as soon as a node of the first one calls it. If the subsequent connection
+            // failures replaced the finding, the operator would wrongly be advised to restart that
+            // process.
             (Some(Cause::AnotherCluster), Some(Cause::ConnectionRefused | Cause::Unknown)) => {}
             (_, Some(cause)) => _ = known.probes.insert(node, cause),
         }

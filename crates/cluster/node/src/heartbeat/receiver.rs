@@ -1,4 +1,4 @@
-//! What this node learns from the heartbeats of other nodes, and from the answers to its own.
+//! Processes heartbeats from other nodes and the responses to this node's own heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,15 @@ use crate::messages::addresses::{Claim, Verdict};
 use crate::messages::{Digests, Heartbeat, News};
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// After its start, a node learns within this time whether leaders lack entries that it has.
+/// The time after startup within which a node finds out whether it has committed entries that the
+/// current leaders lack.
 const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
 
-/// Only the leader of the meta group needs heartbeats more often than this.
+/// The minimum heartbeat interval that a voter asks for. Only the leader of the meta group needs
+/// heartbeats more often.
 const PAUSE: Timeout = Timeout::from_millis(400);
 
-/// Records a heartbeat, and answers with what this node knows.
+/// Records a heartbeat and returns a response with this node's view of the cluster.
 pub(crate) fn receive_heartbeat(
     service: &HeartbeatService,
     from: NodeId,
@@ -43,7 +45,8 @@ pub(crate) fn receive_heartbeat(
     let sentinel = heartbeat.sentinel.clone();
     let mut known = service.knowledge.lock();
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
-    // A look at all nodes and shards is too much work for each heartbeat of a large cluster.
+    // Run the failure detector only for urgent heartbeats, because checking all nodes and shards
+    // every time is too expensive in a large cluster.
     let is_urgent = from == service.knowledge.id()
         || heartbeat.leaving
         || !known.is_reachable(from)
@@ -92,7 +95,8 @@ pub(crate) fn receive_heartbeat(
                 service.meta.reconcile_now.notify_one();
             }
         }
-        // After a quick restart, the process is accepted only later, but its log grows already.
+        // After a quick restart, the new process is not accepted immediately, but its log is
+        // already growing and must be tracked.
         Recorded::Ignored if end.is_none() && from != service.knowledge.id() => {
             service.rollback.positions().note_restart(from, run, synced);
         }
@@ -116,14 +120,16 @@ pub(crate) fn receive_heartbeat(
     news
 }
 
-/// Whether the cluster has elected leaders without this node, which may still have to find out
-/// that it has writes they lack. Then it must not end a node on which the others rely.
+/// Returns whether the cluster elected leaders while this node was away, and this node may not have
+/// discovered yet that it has writes they lack. In that state, it must not shut down a node on
+/// which the others rely.
 fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
     meta_term > service.heartbeats.meta_term_at_start
         && service.knowledge.since.elapsed() < service.knowledge.timing().of(CONTRADICTION_TIMEOUT)
 }
 
-/// What a node lacks that knows the topology of `epoch`, and has these digests.
+/// Builds a heartbeat response with whatever is new to a node that has the topology of `epoch` and
+/// the given digests.
 fn news(
     service: &HeartbeatService,
     epoch: u64,
@@ -155,8 +161,8 @@ fn news(
     }
 }
 
-/// The addresses of this node and of nodes that moved recently. The topology has them only once
-/// a majority has found each other.
+/// Returns the peer addresses of this node and of recently moved nodes. The topology cannot record
+/// new addresses until a majority of nodes have found each other.
 fn places(service: &HeartbeatService, known: &Known) -> Vec<(u64, String)> {
     let now = Instant::now();
     let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
@@ -170,7 +176,8 @@ fn places(service: &HeartbeatService, known: &Known) -> Vec<(u64, String)> {
     seen.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
 }
 
-/// Uses the addresses that `from` reports, except those of nodes that report their own.
+/// Adopts the peer addresses reported by `from`, except for nodes that this node hears from
+/// directly.
 fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, String)>) {
     let known = service.knowledge.lock();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
@@ -187,8 +194,8 @@ fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, Strin
     }
 }
 
-/// Decides on the claim of a process that it is a node. A removed node that is not accepted would
-/// wait for ever, so it gets the notice that the answer to its heartbeat would have carried.
+/// Decides whether to accept a process that claims to be a node. A removed node would wait forever
+/// for acceptance, so it receives the removal notice that a heartbeat response would have carried.
 pub(crate) async fn receive_claim(
     service: &HeartbeatService,
     claim: Claim,
@@ -206,7 +213,7 @@ pub(crate) async fn receive_claim(
     Ok(Verdict::Removed(notice))
 }
 
-/// Everything this node knows of all nodes.
+/// Returns everything that this node knows about all nodes of the cluster.
 pub(crate) fn overview(service: &HeartbeatService) -> News {
     let mut news = news(service, 0, None, None);
     let known = service.knowledge.lock();
@@ -224,7 +231,7 @@ pub(crate) fn overview(service: &HeartbeatService) -> News {
     news
 }
 
-/// Applies the answer to a heartbeat.
+/// Updates this node's view of the cluster from a heartbeat response.
 pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: News) {
     service.addresses.note_contact(from);
     relay::accept(&mut service.knowledge.lock(), &mut news);
@@ -250,7 +257,7 @@ pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: New
     }
     if votes_in_meta(&known, from) {
         known.answered = Some(Instant::now());
-        // A voter has its own failure detector.
+        // Only non-voters adopt the reported state, because a voter runs its own failure detector.
         if !votes_in_meta(&known, service.knowledge.id()) {
             if let Some(summary) = news.relayed_summary {
                 failure_detector::set_summary(&service.knowledge, &mut known, summary);

@@ -1,4 +1,4 @@
-//! Sends the heartbeats of this node: its state, and that of the groups that it leads.
+//! Sends this node's heartbeats, which report its own state and that of the groups it leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,21 +26,24 @@ use crate::status::Missing;
 use crate::tasks::{all, spawn};
 use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
 
-/// Heartbeat interval: usually, and while a group moves that this node leads.
+/// The normal interval between heartbeats. A shorter one applies while a group led by this node is
+/// being moved.
 const HEARTBEAT_INTERVAL: Timeout = Timeout::from_millis(500);
 const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
-/// Nodes with a shorter `cluster-timeout` must not take this one for unreachable.
+/// Upper limit for the heartbeat interval, so that nodes with a shorter `cluster-timeout` do not
+/// consider this one unreachable.
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
-/// Delay of an immediate heartbeat, so that several reasons share one.
+/// How long to delay an on-demand heartbeat, so that several triggers are coalesced into one.
 const GATHERING: Duration = Duration::from_millis(10);
-/// With many groups it is longer, so that their elections do not wait for surveys.
+/// The coalescing delay per Raft group. With many groups the delay grows, so that collecting their
+/// reports does not hold up their elections.
 const GATHERING_PER_GROUP: Duration = Duration::from_micros(200);
-/// Timeout of the last heartbeat of a node that stops.
+/// Timeout for the final heartbeat that a node sends during shutdown.
 const GOODBYE: Timeout = Timeout::from_millis(300);
-/// Interval between two reads of the store's statistics, which visit the whole index.
+/// How often to refresh the store's statistics, which requires a scan of the entire index.
 const FIGURES: Duration = Duration::from_secs(5);
 
-/// Statistics of the store, and when they were read.
+/// Cached store statistics, with the time at which they were read.
 struct Figures {
     taken: Instant,
     stats: Stats,
@@ -99,7 +102,8 @@ impl HeartbeatSender {
             self.record_own(heartbeat.clone(), &survey);
             failure_detector::summarize(&self.service.knowledge, &self.service.meta);
             for node in heartbeat_targets(&self.service, topology.as_deref()) {
-                // One heartbeat per node at a time: a node that hangs delays no other.
+                // Keep at most one heartbeat in flight per node, each in its own task, so that a
+                // hung node does not delay the others.
                 if self.under_way.lock().insert(node) {
                     spawn(send_heartbeat(
                         Arc::clone(&self.service),
@@ -132,7 +136,7 @@ impl HeartbeatSender {
         survey.note_answer(id, carrier, &receiver::receive_heartbeat(&self.service, id, heartbeat));
     }
 
-    /// A heartbeat without the reports of groups.
+    /// Builds a heartbeat without the per-group reports.
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
         let options = &self.service.context.options;
         let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
@@ -196,7 +200,8 @@ impl HeartbeatSender {
         }
     }
 
-    /// A simulated node reports none: a new setting must not change the messages of a seed.
+    /// Returns the digest of this node's settings and users. A simulated node reports none, so that
+    /// adding a setting does not change the messages produced by a seed.
     fn profile_digest(&self) -> Option<u64> {
         #[cfg(feature = "simulated-cluster")]
         if self.service.context.options.simulated.is_some() {
@@ -205,7 +210,7 @@ impl HeartbeatSender {
         self.service.context.host.profile_digest()
     }
 
-    /// The replicas on this node that have stopped, and why.
+    /// Returns the replicas on this node that have stopped, each with the reason.
     fn stopped_replicas(&self, survey: &Survey) -> BTreeMap<u16, Missing> {
         let reason = match (
             self.service.health.is_disk_full(),
@@ -218,8 +223,9 @@ impl HeartbeatSender {
         survey.stopped.iter().map(|shard| (shard.0, reason)).collect()
     }
 
-    /// The memory of the index, in bytes. A simulated node reports 0: the number depends on other
-    /// threads of the process, but a seed must always produce the same messages.
+    /// Returns the memory used by the index, in bytes. A simulated node reports 0, because the
+    /// value depends on other threads in the process and a seed must always produce the same
+    /// messages.
     fn index_bytes(&self, stats: &Stats) -> u64 {
         #[cfg(feature = "simulated-cluster")]
         if self.service.context.options.simulated.is_some() {
@@ -228,7 +234,7 @@ impl HeartbeatSender {
         stats.index_bytes
     }
 
-    /// The number of client keys on this node.
+    /// Returns the estimated number of client keys on this node.
     fn keys_of_clients(&self, survey: &Survey) -> u64 {
         let store = &self.service.context.store;
         let keyspaces = store.estimated_keyspaces().into_iter();
@@ -239,8 +245,8 @@ impl HeartbeatSender {
     }
 }
 
-/// Announces that this node is about to stop, and waits for those that answer. Otherwise the
-/// leader of the meta group would give it new leaderships.
+/// Announces that this node is about to shut down and waits briefly for the responses. Without
+/// this, the leader of the meta group could assign it more shards to lead.
 pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
     service.lifetime.begin_leaving();
     let own = service
@@ -308,9 +314,11 @@ async fn send_heartbeat(
     under_way.lock().remove(&node);
 }
 
-/// The other voters of the meta group; all nodes if none of them has answered for a while. The
-/// voters may have changed while this node was offline. Also all nodes if the answers of the voters
-/// were too few to set the clock.
+/// Returns the nodes to send heartbeats to, normally the other voters of the meta group.
+///
+/// If none of them has responded for a while, all nodes are returned, because the voters may have
+/// changed while this node was offline. The same applies if too few voters have responded to set
+/// the shared clock.
 fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) -> Vec<NodeId> {
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =
@@ -323,8 +331,8 @@ fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) ->
     nodes.into_iter().collect()
 }
 
-/// Compares the shared clock with other nodes. If it was wrong, this node takes over the shards
-/// that it leads again.
+/// Compares the shared clock with those of other nodes. If it had to be reset, this node repeats
+/// the takeover of every shard that it leads.
 fn compare_clocks(service: &HeartbeatService, topology: Option<&Topology>) {
     let Some(topology) = topology else { return };
     let nodes = topology.nodes().filter(|node| node.state != NodeState::Gone);

@@ -1,4 +1,4 @@
-//! The parts of a member that fill heartbeats, or learn from them.
+//! Bundles the components of a cluster member that produce or consume heartbeats.
 
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ pub(super) struct Survey {
     pub stopped: Vec<ShardId>,
     /// The number of reserved keys in the store.
     pub own_keys: u64,
-    /// By node: the heartbeat with which it has got `led`.
+    /// For each node, the number of the heartbeat in which it received the reports in `led`.
     delivered: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -31,7 +31,7 @@ impl Survey {
         let led: Vec<_> = groups.iter().filter_map(|group| service.reports.of(group)).collect();
         let stopped =
             groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
-        // A key that cannot be read still exists.
+        // Count a key that cannot be read as present.
         let is_here = |key: &[u8]| service.context.store.contains(key).unwrap_or(true);
         let own = groups.iter().flat_map(|group| keys_of(group.shard()));
         Survey {
@@ -54,7 +54,8 @@ impl Survey {
             && self.own_keys == newer.own_keys
     }
 
-    /// Adds the reports to a heartbeat, unless the last answer of `to` says that it has them.
+    /// Adds the group reports to a heartbeat, unless the last response from `to` confirmed that it
+    /// already has them.
     pub fn complete(&self, heartbeat: Heartbeat, to: NodeId) -> Heartbeat {
         match self.delivered.lock().remove(&to) {
             Some(number) => Heartbeat { led_as_in: Some(number), ..heartbeat },
@@ -62,7 +63,8 @@ impl Survey {
         }
     }
 
-    /// `carrier` is the heartbeat that has brought the reports to `from`.
+    /// Records whether `from` has confirmed receiving the group reports, which were sent in
+    /// heartbeat number `carrier`.
     pub fn note_answer(&self, from: NodeId, carrier: u64, news: &News) {
         if news.led_as_in == Some(carrier) {
             self.delivered.lock().insert(from, carrier);
@@ -70,7 +72,8 @@ impl Survey {
     }
 }
 
-/// The number of the heartbeat that has the reports of this one.
+/// Returns the number of the heartbeat that carries the group reports for `heartbeat`, which may be
+/// an earlier one.
 pub(super) fn carrier(heartbeat: &Heartbeat) -> u64 {
     heartbeat.led_as_in.unwrap_or(heartbeat.number)
 }

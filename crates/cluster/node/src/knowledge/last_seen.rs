@@ -1,4 +1,8 @@
-//! The last heartbeat of each node. Detects two processes that claim to be the same node.
+//! Stores the last heartbeat of each node, and detects when two processes claim to be the same
+//! node.
+//!
+//! A heartbeat from a new process can mean either that the node has restarted or that its directory
+//! was copied. The two cases are distinguished by whether the old process keeps sending heartbeats:
 //!
 //! ```text
 //!  process A, A, A ──▶ process B: a restart, or a copied directory?
@@ -7,10 +11,10 @@
 //! ```
 //!
 //! # Invariants
-//! - A heartbeat that arrives after a newer one of the same process changes nothing.
-//! - A process that was replaced by another one is never accepted again.
-//! - A report about a group is ignored if a newer membership of the group is known: the heartbeat
-//!   may have been sent before the change.
+//! - A heartbeat that arrives after a newer one from the same process changes nothing.
+//! - A process that has been replaced by another is never accepted again.
+//! - A report about a group is ignored if a newer membership of that group is known, because the
+//!   heartbeat may have been sent before the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,16 +24,17 @@ use tokio::time::Instant;
 
 use crate::messages::{Heartbeat, LeaderReport};
 
-/// Heartbeats that prove that the first process still runs, rather than that an old message was
-/// late.
+/// Number of further heartbeats needed to prove that a node's original process is still running, as
+/// opposed to an old message arriving late.
 const ALIVE: u32 = 2;
 
 /// The last heartbeat of each node.
 #[derive(Debug, Default)]
 pub struct LastSeen {
     nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The newest membership of each group: the term of the leader, and the entry with the
-    /// membership. Leaders of other terms may know it by another entry.
+    /// The newest known membership of each group, identified by the leader's term and the
+    /// configuration's log index. Leaders of different terms may report different indexes for the
+    /// same membership.
     memberships: BTreeMap<u16, (u64, Option<u64>)>,
     /// Counts the changes of the health of nodes, and those changes of their reports that
     /// [can affect a decision](LeaderReport::is_equivalent_to). Each change makes the leader of the meta
@@ -40,14 +45,15 @@ pub struct LastSeen {
 #[derive(Debug)]
 struct NodeRecord {
     heartbeat: Heartbeat,
-    /// The heartbeat that has brought the reports of groups; `None` if they have changed here.
+    /// The number of the heartbeat that carried the stored group reports, or `None` if they have
+    /// since been modified locally.
     led_as_in: Option<u64>,
     at: Instant,
-    /// The start of the current series of heartbeats without a gap.
+    /// The start of the current uninterrupted series of heartbeats.
     since: Instant,
-    /// How long the node was silent before that.
+    /// How long the node was silent before its current series of heartbeats began.
     away: Duration,
-    /// Earlier processes of the node.
+    /// The run ids of the node's earlier processes.
     replaced: BTreeSet<u64>,
     challenger: Option<Challenger>,
 }
@@ -57,20 +63,21 @@ struct NodeRecord {
 struct Challenger {
     run: u64,
     since: Instant,
-    /// Its last heartbeat.
+    /// The time of the challenger's last heartbeat.
     at: Instant,
-    /// Heartbeats of the first process since the other one appeared.
+    /// Number of heartbeats received from the original process since the challenger appeared.
     answers: u32,
 }
 
-/// What a heartbeat was recognized as.
+/// The outcome of recording a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
-    /// The newest one of the node.
+    /// The heartbeat was accepted as the node's most recent one.
     Newest,
-    /// Late, or of a process that may not be the node.
+    /// The heartbeat was out of date, or came from a process that has not been confirmed as the
+    /// node.
     Ignored,
-    /// Another process is the node.
+    /// The sender is an impostor, because a different process is running as this node.
     Impostor,
 }
 
@@ -127,7 +134,8 @@ impl LastSeen {
                 record.replace(heartbeat, now);
                 Recorded::Newest
             }
-            // The first process announced its end, or has been silent for long enough.
+            // The original process has announced its shutdown or has been silent for long enough,
+            // so this is a restart.
             _ if silent >= gap || record.heartbeat.leaving => {
                 record.replace(heartbeat, now);
                 Recorded::Newest
@@ -144,7 +152,8 @@ impl LastSeen {
         self.revision
     }
 
-    /// The heartbeat of this process whose reports of groups are recorded.
+    /// Returns the number of the heartbeat whose group reports are stored for process `run` of
+    /// `node`.
     pub fn led_as_in(&self, node: NodeId, run: u64) -> Option<u64> {
         self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
     }
@@ -158,7 +167,7 @@ impl LastSeen {
         self.nodes.iter().map(|(node, record)| (*node, &record.heartbeat))
     }
 
-    /// Records a newer report of a node about a group that it leads.
+    /// Updates a node's stored heartbeat with a newer report about a group that it leads.
     pub fn amend(&mut self, node: NodeId, newer: LeaderReport) {
         if !self.note_membership(&newer) {
             return;
@@ -189,18 +198,19 @@ impl LastSeen {
         }
     }
 
-    /// When a node was last seen, and since when without a gap.
+    /// Returns when `node` was last seen, and when its current uninterrupted series of heartbeats
+    /// began.
     pub fn times(&self, node: NodeId) -> Option<(Instant, Instant)> {
         self.nodes.get(&node).map(|record| (record.at, record.since))
     }
 
-    /// How long a node was silent before it returned.
+    /// Returns how long `node` was silent before it last came back.
     pub fn away(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node).map(|record| record.away)
     }
 
-    /// Whether any process of a node was seen within `gap`, accepted or not, and is not about to
-    /// stop.
+    /// Returns whether any process of `node`, accepted or not, was seen within `gap` and is not
+    /// shutting down.
     pub fn is_running(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
         let Some(record) = self.nodes.get(&node) else { return false };
         let is_recent = |at: Instant| now.duration_since(at) < gap;
@@ -208,19 +218,19 @@ impl LastSeen {
         is_challenged || (is_recent(record.at) && !record.heartbeat.leaving)
     }
 
-    /// Whether the first process of a node went on after another one had appeared, which runs on a
-    /// copy of the directory.
+    /// Returns whether a node's original process kept running after a second one appeared, which
+    /// means that its directory was copied.
     pub fn is_copied(&self, node: NodeId) -> bool {
         let challenger = self.nodes.get(&node).and_then(|record| record.challenger.as_ref());
         challenger.is_some_and(|challenger| challenger.answers >= ALIVE)
     }
 
-    /// Whether a node was seen within `gap`.
+    /// Returns whether `node` was seen within the last `gap`.
     pub fn is_recent(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
         self.reachability(node, now, gap) == Reachability::Reachable
     }
 
-    /// The last heartbeat of a node, if it came within `gap`.
+    /// Returns the last heartbeat of `node` if it arrived within the last `gap`.
     pub fn recent_heartbeat(
         &self,
         node: NodeId,
@@ -257,7 +267,7 @@ impl NodeRecord {
         }
         if let Some(challenger) = &mut self.challenger {
             challenger.answers += 1;
-            // After that long, they belong to another challenger.
+            // Forget an old challenger, so that any later one is evaluated from scratch.
             if now.duration_since(challenger.since) > 20 * gap {
                 self.challenger = None;
             }
@@ -286,7 +296,7 @@ fn are_equivalent(old: &[LeaderReport], new: &[LeaderReport]) -> bool {
     old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old.is_equivalent_to(new))
 }
 
-/// The leaders of shards, by the heartbeats of nodes that answer.
+/// Returns the leader of each shard and its report, according to the heartbeats of reachable nodes.
 pub(crate) fn leaders<'n>(
     heartbeats: impl IntoIterator<Item = (NodeId, &'n Heartbeat)>,
     answers: impl Fn(NodeId) -> bool,
@@ -314,7 +324,7 @@ mod tests {
         Heartbeat { run, number, ..Heartbeat::default() }
     }
 
-    /// Records heartbeats, given as process and number, half a second apart.
+    /// Records heartbeats half a second apart, each given as a run id and a sequence number.
     fn receive(heartbeats: &[(u64, u64)]) -> Vec<Recorded> {
         let mut last_seen = LastSeen::default();
         let start = Instant::now();
@@ -435,10 +445,10 @@ mod tests {
         };
         assert_eq!(say(&mut last_seen, 1, led(5, 20, &[1, 2, 3])), [[1, 2, 3].into()]);
         last_seen.amend(NODE, led(5, 24, &[1, 3, 4]));
-        // Sent before the change.
+        // A heartbeat sent before the membership change is ignored.
         assert!(say(&mut last_seen, 2, led(5, 20, &[1, 2, 3])).is_empty());
         assert_eq!(say(&mut last_seen, 3, led(5, 24, &[1, 3, 4])), [[1, 3, 4].into()]);
-        // The next leader may know the same membership by another entry.
+        // The next leader may report the same membership with a different log index.
         assert_eq!(say(&mut last_seen, 4, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);
         last_seen.amend(NODE, led(5, 25, &[1, 2, 3]));
         assert_eq!(say(&mut last_seen, 5, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster.
+//! A node's local knowledge of the state of its cluster.
 //!
 //! ```text
 //!   topology, in the meta group ─▶ ┌─────────┐ ─▶ views: for clients
@@ -9,14 +9,14 @@
 //! | file | what |
 //! |---|---|
 //! | `last_seen.rs` | the last heartbeat of each node; detects two processes that claim to be one node |
-//! | `claimants.rs` | processes that claim to be a node from another address, and are not accepted |
-//! | `relay.rs` | voters pass on the heartbeats that another voter misses |
-//! | `stalled_copies.rs` | on the leader of the meta group: finds new copies without progress |
-//! | `redundancy.rs` | counts the working copies of shards |
+//! | `claimants.rs` | unaccepted processes that claim to be a node from a different address |
+//! | `relay.rs` | relays heartbeats to voters that do not receive them directly |
+//! | `stalled_copies.rs` | lets the meta group's leader detect new replicas that make no progress |
+//! | `redundancy.rs` | counts the working replicas of shards |
 //!
 //! # Invariants
-//! - The known topology is replaced only by a newer one.
-//! - A known leader is replaced only by one of a later term.
+//! - The known topology is only ever replaced by a newer one.
+//! - A known leader is only ever replaced by one from a later term.
 
 pub(crate) mod claimants;
 pub(crate) mod last_seen;
@@ -42,10 +42,10 @@ use crate::status::{Cause, Summary};
 use crate::timeouts::FAILURE_TIMEOUT;
 use crate::view::{ClusterView, Views};
 
-/// If no voter of the meta group answered for this long, heartbeats go to all nodes.
+/// If no voter of the meta group has responded for this long, heartbeats are sent to all nodes.
 const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 
-/// Holds what is [`Known`], and publishes its changes.
+/// Guards this node's knowledge of the cluster (see [`Known`]) and publishes changes to it.
 pub(crate) struct Knowledge {
     id: NodeId,
     timing: Timing,
@@ -53,7 +53,7 @@ pub(crate) struct Knowledge {
     known: Mutex<Known>,
     /// The epoch of the known topology.
     pub epoch: watch::Sender<u64>,
-    /// When this node started. It has received no heartbeats before then.
+    /// The time at which this node started, before which it cannot have received any heartbeats.
     pub since: Instant,
 }
 
@@ -66,8 +66,8 @@ pub(crate) struct Known {
     /// The leader of each group, and its term.
     pub leaders: BTreeMap<ShardId, (u64, NodeId)>,
     pub node_reachability: BTreeMap<NodeId, Reachability>,
-    /// Nodes without a recent heartbeat. For a moment after the start, they still count as
-    /// reachable.
+    /// Nodes without a recent heartbeat. They still count as reachable for a short time after this
+    /// node starts.
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
     pub claimants: Claimants,
@@ -75,25 +75,26 @@ pub(crate) struct Known {
     pub second_cluster: Option<String>,
     /// Why the last probe of each suspect node has failed.
     pub probes: BTreeMap<NodeId, Cause>,
-    /// Heartbeats that reach only other voters of the meta group.
+    /// Heartbeats that did not arrive directly but were relayed by other voters of the meta group.
     pub relayed: Relayed,
     /// When a voter of the meta group last answered.
     pub answered: Option<Instant>,
-    /// Shards without a leader, and since when.
+    /// The shards that have no leader, each with the time since which it has had none.
     pub leaderless: BTreeMap<ShardId, Instant>,
-    /// New copies without progress, on the leader of the meta group.
+    /// New replicas that are making no progress. Only the leader of the meta group tracks them.
     pub stalled_copies: StalledCopies,
-    /// The state of the cluster.
+    /// The current summary of the cluster's health.
     pub summary: Summary,
     /// When the leader of the meta group last sent the summary.
     pub summarized: Option<Instant>,
-    /// What `leaderless` was computed from.
+    /// The revision of the inputs from which `leaderless` was computed.
     pub leaderless_from: Option<Revision>,
-    /// What this node's last summary was computed from, and when, if all was well.
+    /// The inputs and time of this node's last summary, if that summary found the cluster healthy.
     pub well_at: Option<Visit<Revision>>,
 }
 
-/// Stays equal while the topology, the reports and the reachable nodes do.
+/// A cache key that stays the same as long as the topology, the leader reports and the set of
+/// reachable nodes are unchanged.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Revision {
     epoch: u64,
@@ -102,7 +103,8 @@ pub(crate) struct Revision {
 }
 
 impl Known {
-    /// `None` while heartbeats are relayed: their changes are not counted.
+    /// Returns the current revision of the cluster state. Returns `None` while heartbeats are being
+    /// relayed, because changes in those are not tracked.
     pub(crate) fn revision(&self) -> Option<Revision> {
         let epoch = self.topology.as_ref()?.epoch().0;
         self.relayed.is_empty().then(|| Revision {
@@ -129,8 +131,8 @@ impl Knowledge {
         }
     }
 
-    /// Whether a node is likely to answer a request. A removed node is never reachable, but may still
-    /// run, and have the only intact copy of a record.
+    /// Returns whether `node` is likely to respond to a request. A removed node never counts as
+    /// reachable, but it may still be running and hold the only intact copy of a record.
     pub(crate) fn may_answer(&self, node: NodeId) -> bool {
         let known = self.lock();
         node == self.id
@@ -138,7 +140,7 @@ impl Knowledge {
             || known.last_seen.is_running(node, Instant::now(), self.timing.of(FAILURE_TIMEOUT))
     }
 
-    /// The id of this node.
+    /// Returns the id of this node.
     pub(crate) fn id(&self) -> NodeId {
         self.id
     }
@@ -159,12 +161,12 @@ impl Knowledge {
         self.topology().is_some_and(|topology| topology.nodes().count() == 1)
     }
 
-    /// The leader of a group, as far as known.
+    /// Returns the last known leader of `shard`.
     pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         self.lock().leaders.get(&shard).map(|(_, node)| *node)
     }
 
-    /// Records leaders, unless one of a later term is known.
+    /// Records the given shard leaders, ignoring any whose term is not newer than the known one.
     pub(crate) fn note_leaders(&self, leaders: impl IntoIterator<Item = (ShardId, u64, NodeId)>) {
         let mut known = self.lock();
         let mut changed = false;
@@ -184,7 +186,7 @@ impl Knowledge {
         self.views.announce_route_change();
     }
 
-    /// Publishes what is known, for clients.
+    /// Publishes the current cluster state as the view used to serve clients.
     pub(crate) fn publish(&self, known: &Known) {
         self.views.publish(ClusterView {
             myself: Some(self.id()),
@@ -196,12 +198,13 @@ impl Knowledge {
         });
     }
 
-    /// Whether no voter of the meta group has answered for a while.
+    /// Returns whether no voter of the meta group has responded for a while.
     pub(crate) fn is_isolated(&self) -> bool {
         self.lock().answered.unwrap_or(self.since).elapsed() > self.timing().of(ALL_ASKED_AFTER)
     }
 
-    /// Whether this node is isolated, though the meta group has voters on other nodes.
+    /// Returns whether the meta group has voters on other nodes and none of them has responded for
+    /// a while.
     pub(crate) fn misses_voters(&self) -> bool {
         let topology = self.topology();
         let meta = topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
@@ -214,10 +217,10 @@ pub(crate) fn votes_in_meta(known: &Known, node: NodeId) -> bool {
     group.is_some_and(|group| group.voters.contains(&node))
 }
 
-/// Whether a node was in an earlier topology, and is not in this one.
+/// Returns whether `node` was once part of the cluster but is no longer in `topology`.
 pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
     topology.node(node).is_none() && node < topology.next_node()
 }
 
-/// By node: a heartbeat, and when another voter received it.
+/// The relayed heartbeat of each node, with the time at which the relaying voter received it.
 pub(crate) type Relayed = BTreeMap<NodeId, (Heartbeat, Instant)>;

@@ -1,4 +1,5 @@
-//! Counts the working copies of shards, before a copy is dropped or an operator is advised to.
+//! Counts the working replicas of shards. This is checked before a replica is dropped or an
+//! operator is advised to delete one.
 
 use std::time::Duration;
 
@@ -9,21 +10,23 @@ use crate::knowledge::{Known, relay};
 use crate::messages::LeaderReport;
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// From the worst to the best.
+/// How well a shard is replicated, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Redundancy {
-    /// No leader, or no majority. A recovery may need any copy, even an outdated one.
+    /// The shard has no leader or no quorum. A recovery may need any replica, even an outdated one.
     Down,
-    /// Fewer copies work than the replication factor requires.
+    /// The shard has fewer working replicas than the replication factor requires.
     Reduced,
     Complete,
 }
 
 impl Known {
-    /// The voters whose copy is corrupt, does not answer its leader, or has a part of a snapshot.
+    /// Returns the voters whose replica is corrupt, is not responding to its leader, or has only
+    /// part of a snapshot.
     pub(crate) fn broken_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.of(FAILURE_TIMEOUT);
-        // The silence of a dead voter begins again with each new leader, so it proves too little.
+        // A short silence does not prove that a voter is alive, because the silence timer restarts
+        // with each new leader.
         let follows = |node: &u64| {
             led.caught_up.contains(node)
                 || led.silence_ms.get(node).is_some_and(is_recent)
@@ -34,14 +37,15 @@ impl Known {
         voters.filter(|node| !follows(&node.0) || topology.corruption(*node).is_some()).collect()
     }
 
-    /// The reachable voters of a group whose copies work.
+    /// Returns the number of reachable voters in a group whose replicas are working.
     pub(crate) fn working_copies(&self, topology: &Topology, led: &LeaderReport) -> usize {
         let broken = self.broken_voters(topology, led);
         let voters = led.voters.iter().copied().map(NodeId);
         voters.filter(|node| self.is_reachable(*node) && !broken.contains(node)).count()
     }
 
-    /// The state of the worst group. Only a voter of the meta group has the heartbeats for this.
+    /// Returns the redundancy of the worst-off group. Only voters of the meta group receive the
+    /// heartbeats needed to compute this.
     pub(crate) fn redundancy(&self, topology: &Topology) -> Redundancy {
         let reports = leaders(relay::heartbeats(self), |node| self.is_reachable(node));
         let of_group = |shard: ShardId| {
@@ -61,13 +65,14 @@ impl Known {
     }
 }
 
-/// A shard of which a node has the only replica.
+/// Returns a shard whose only replica is on `node`, if there is one.
 pub(crate) fn alone(topology: &Topology, node: NodeId) -> Option<ShardId> {
     let mut groups = topology.groups();
     groups.find(|(_, group)| group.voters.contains(&node) && group.voters.len() == 1).map(|g| g.0)
 }
 
-/// Why a node cannot be removed.
+/// Returns the message explaining that `node` cannot be removed because it has the only replica of
+/// `shard`.
 pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
     format!(
         "node {node} has the only replica of {}, so it cannot be rebuilt: restore a backup, or save \
@@ -98,7 +103,8 @@ pub(crate) mod tests {
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
-    /// The report of a new leader, to which only these of three voters have answered.
+    /// Returns the report of a new leader with three voters, of which only those in `caught_up`
+    /// have responded.
     pub(crate) fn report(caught_up: &[u64]) -> LeaderReport {
         let lag = |node: u64| (node, if caught_up.contains(&node) { 0 } else { LAST + 1 });
         LeaderReport {
@@ -111,7 +117,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Three nodes count as reachable. Node 1 has founded both groups, and reports this on each.
+    /// Returns a cluster state with three reachable nodes, in which node 1 bootstrapped both groups
+    /// and reports `led` for each.
     pub(crate) fn known(led: &LeaderReport) -> Known {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;

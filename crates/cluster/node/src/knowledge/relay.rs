@@ -1,12 +1,14 @@
-//! Voters of the meta group pass on the heartbeats that another voter misses.
+//! Relays heartbeats between voters of the meta group when one of them does not receive a node's
+//! heartbeats directly.
 //!
 //! ```text
 //!  node 3 ──✕──▶ node 1 ── "node 3 is overdue" ──▶ node 2 ◀── heartbeat ── node 3
 //!                       ◀── node 3's heartbeat ───
 //! ```
 //!
-//! So after one link is cut, the status still shows the shards of node 3 as led, and node 3 does not
-//! count as lost. The reconciler gives orders only to nodes whose own heartbeats arrive.
+//! In this example, the status still shows that node 3 leads its shards despite the broken link,
+//! and node 3 is not considered lost. However, the reconciler only sends orders to nodes whose
+//! heartbeats it receives directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +20,8 @@ use crate::knowledge::{Known, votes_in_meta};
 use crate::messages::{Heartbeat, News};
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// The nodes whose heartbeats this node asks for. It asks before they count as unreachable.
+/// Returns the nodes whose heartbeats this node asks other voters to relay. It starts asking before
+/// those nodes count as unreachable.
 pub(crate) fn overdue(known: &Known, myself: NodeId) -> BTreeSet<u64> {
     let now = Instant::now();
     let gap = known.timing.of(FAILURE_TIMEOUT) / 2;
@@ -28,20 +31,21 @@ pub(crate) fn overdue(known: &Known, myself: NodeId) -> BTreeSet<u64> {
     nodes.filter(is_overdue).map(|node| node.0).collect()
 }
 
-/// The nodes that are running, though their own heartbeats do not arrive.
+/// Returns the nodes that are known to be running although their heartbeats do not reach this node
+/// directly.
 pub(crate) fn cut_off_from(known: &Known) -> BTreeSet<u64> {
     let silent = known.silent_nodes.iter().filter(|node| is_recent(known, **node));
     silent.map(|node| node.0).collect()
 }
 
-/// Whether `voter` reports that the heartbeats of `node` do not reach it.
+/// Returns whether `voter` reports that it is not receiving heartbeats from `node`.
 pub(crate) fn misses(known: &Known, voter: NodeId, node: NodeId) -> bool {
     let gap = known.timing.of(FAILURE_TIMEOUT);
     let heartbeat = known.last_seen.recent_heartbeat(voter, Instant::now(), gap);
     heartbeat.is_some_and(|heartbeat| heartbeat.cut_off_from.contains(&node.0))
 }
 
-/// Adds the recent heartbeats of these nodes to an answer.
+/// Adds the recent heartbeats of the `overdue` nodes to a response.
 pub(crate) fn offer(known: &Known, overdue: &BTreeSet<u64>, news: &mut News) {
     let now = Instant::now();
     let gap = known.timing.of(FAILURE_TIMEOUT) / 2;
@@ -54,7 +58,7 @@ pub(crate) fn offer(known: &Known, overdue: &BTreeSet<u64>, news: &mut News) {
     }
 }
 
-/// Takes the heartbeats out of an answer.
+/// Extracts and stores the relayed heartbeats in a response.
 pub(crate) fn accept(known: &mut Known, news: &mut News) {
     for ((node, heartbeat), (_, age)) in news.heartbeats.drain(..).zip(&news.silent_ms) {
         let at = Instant::now().checked_sub(Duration::from_millis(*age));
@@ -70,18 +74,18 @@ pub(crate) fn accept(known: &mut Known, news: &mut News) {
     });
 }
 
-/// When any voter last received a heartbeat of this node, as far as known.
+/// Returns the last known time at which any voter received a heartbeat from `node`.
 pub(crate) fn last_seen_at(known: &Known, node: NodeId) -> Option<Instant> {
     let direct = known.last_seen.times(node).map(|(at, _)| at);
     direct.max(known.relayed.get(&node).map(|(_, at)| *at))
 }
 
-/// Whether any voter has received a heartbeat of this node recently.
+/// Returns whether any voter has recently received a heartbeat from `node`.
 pub(crate) fn is_recent(known: &Known, node: NodeId) -> bool {
     last_seen_at(known, node).is_some_and(|at| at.elapsed() < known.timing.of(FAILURE_TIMEOUT))
 }
 
-/// The newest heartbeat of each node.
+/// Returns the newest heartbeat of each node, whether received directly or relayed.
 pub(crate) fn heartbeats(known: &Known) -> BTreeMap<NodeId, &Heartbeat> {
     let newer = known.relayed.iter().filter(|(node, it)| last_seen_at(known, **node) == Some(it.1));
     known.last_seen.heartbeats().chain(newer.map(|(node, it)| (*node, &it.0))).collect()

@@ -1,13 +1,13 @@
-//! Finds new copies that make no progress, for example because the leader cannot connect to their
-//! node.
+//! Detects new replicas that are making no progress, for example because the leader cannot connect
+//! to their node.
 //!
 //! ```text
 //!  reports of leaders ─▶ has the copy changed? ─ no, for 30 s ─▶ its move ends, and the node gets
 //!                                                                no copies for a minute
 //! ```
 //!
-//! Otherwise the move would stay for ever, and a shard has only one at a time: copies that are lost
-//! meanwhile could not be replaced.
+//! Without this, the move would remain pending forever. Because a shard can only have one move at a
+//! time, replicas lost in the meantime could not be replaced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,32 +19,33 @@ use tokio::time::Instant;
 use crate::messages::LeaderReport;
 use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT};
 
-/// How long a copy may make no progress.
+/// How long a new replica may make no progress before its move is cancelled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same while its node answers the leader: it may sync a large snapshot.
+/// The longer stall timeout that applies while the node still responds to the leader, because it
+/// may be syncing a large snapshot.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long the node then gets no new copies.
+/// How long a node is assigned no new replicas after one has stalled on it.
 const PENALTY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct StalledCopies {
-    /// New copies, and since when they are in this state.
+    /// The progress of each new replica, and the time at which it last changed.
     watched: BTreeMap<(ShardId, NodeId), (CopyState, Instant)>,
-    /// By node: its copy without progress, and when that was found.
+    /// For each node, the shard whose new replica stalled and the time at which this was detected.
     found: BTreeMap<NodeId, (ShardId, Instant)>,
 }
 
-/// What changes while a copy makes progress.
+/// The values that change as a new replica makes progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CopyState {
     is_learner: bool,
-    /// The last entry that it has.
+    /// The index of the last entry that the new replica has stored.
     matched: u64,
     snapshot_bytes: Option<u64>,
 }
 
 impl StalledCopies {
-    /// Compares all new copies with their last state.
+    /// Checks every new replica for progress since the previous call.
     pub fn look(
         &mut self,
         topology: &Topology,
@@ -55,7 +56,7 @@ impl StalledCopies {
         let before = std::mem::take(&mut self.watched);
         for (shard, group) in topology.groups() {
             let added = group.running.iter().flat_map(|step| &step.add);
-            // Without a leader no copy makes progress.
+            // Skip leaderless shards, in which no replica can make progress.
             let Some((_, led)) = led.get(&shard) else { continue };
             for &node in added {
                 if led.voters.contains(&node.0) || led.caught_up.contains(&node.0) {
@@ -73,7 +74,7 @@ impl StalledCopies {
                 let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
                     Duration::from_millis(*silence) < timing.of(FAILURE_TIMEOUT)
                 });
-                // A second for each mebibyte that would be copied again.
+                // Allow one second for each MiB that would have to be copied again.
                 let worth = Duration::from_secs(state.snapshot_bytes.unwrap_or(0) >> 20);
                 let silent = worth.clamp(STALL_TIMEOUT, BUSY_TIMEOUT);
                 let timeout = if is_answering { BUSY_TIMEOUT } else { silent };
@@ -89,7 +90,7 @@ impl StalledCopies {
                 }
             }
         }
-        // Reported until a second attempt had time to fail.
+        // Keep reporting a stall until a second attempt has had time to fail.
         self.found.retain(|_, (_, at)| now.duration_since(*at) < PENALTY + 2 * STALL_TIMEOUT);
     }
 
@@ -97,12 +98,12 @@ impl StalledCopies {
         self.found.get(&node).is_some_and(|(_, at)| now.duration_since(*at) < PENALTY)
     }
 
-    /// The nodes that get no copies now.
+    /// Returns the nodes that must not be assigned new replicas at this time.
     pub fn excluded(&self, now: Instant) -> NodeSet {
         self.found.keys().copied().filter(|node| self.is_excluded(*node, now)).collect()
     }
 
-    /// The nodes whose last copy made no progress, with its shard.
+    /// Returns the nodes whose most recent new replica stalled, each with the affected shard.
     pub fn nodes(&self) -> BTreeMap<NodeId, ShardId> {
         self.found.iter().map(|(node, (shard, _))| (*node, *shard)).collect()
     }
@@ -130,7 +131,7 @@ mod tests {
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
-    /// A node that gets its first copy.
+    /// Returns a topology in which a new node is receiving its first replica.
     fn moving() -> Topology {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;
@@ -169,12 +170,12 @@ mod tests {
         assert_eq!(look(60, &sending), (false, false));
         assert_eq!(look(61, &sending), (true, true));
         assert_eq!(look(100, &silent), (true, true));
-        // It may try again, and its problem is still reported.
+        // After the penalty, the node may try again, but its problem is still reported.
         assert_eq!(look(122, &silent), (false, true));
         assert_eq!(look(131, &silent), (true, true));
         let done = LeaderReport { caught_up: [2].into(), ..silent.clone() };
         assert_eq!(look(132, &done), (false, false));
-        // It answers, so it may be busy.
+        // A node that responds may just be busy, so it gets the longer timeout.
         let busy = LeaderReport { silence_ms: BTreeMap::from([(2, 10)]), ..silent };
         assert_eq!((look(200, &busy), look(499, &busy)), ((false, false), (false, false)));
         assert_eq!(look(500, &busy), (true, true));

@@ -1,12 +1,17 @@
-//! When the keys of each shard expire next. Until then, a shard needs no new time mark.
+//! Tracks when the next key of each shard expires. Until that time, the shard does not need to
+//! replicate a new time mark.
+//!
+//! Deadlines in the *near* future are tracked per slot range, with a resolution of one second. Of
+//! the *far* deadlines, only the earliest is kept, and each pass of the expiry sweep recomputes it.
 //!
 //! ```text
 //!  writes ────┐             ┌─ near: its second, by range of slots
 //!  the sweep ─┴─▶ deadline ─┴─ far:  only the earliest of all, found again by each pass
 //! ```
 //!
-//! Deadlines are too early or too many, rather than missing: those of removed keys stay, and any
-//! key may expire at once until the sweep has made a whole pass.
+//! The tracking is conservative, so it may report a deadline too early or spuriously but never
+//! misses one. For example, the deadlines of deleted keys are retained, and until the sweep has
+//! completed a full pass, any key is assumed to be able to expire immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,15 +25,18 @@ use crate::local_shards::LocalShards;
 use crate::reserved;
 
 const SECOND: u64 = 1000;
-/// Deadlines within this many milliseconds are near. Longer than two passes of the sweep.
+/// Deadlines within this many milliseconds are tracked individually. This is longer than two passes
+/// of the expiry sweep.
 const HORIZON: u64 = 90 * SECOND;
-/// A range counts as expiring for this many seconds after a command. The store does not know the
-/// deadlines inside values, and a key may live for less than the time between two updates.
+/// Number of seconds after a command during which its slot range is assumed to have expiring keys.
+/// This is needed because the store does not know the deadlines inside values, and because a key
+/// may expire between two updates.
 const SECONDS_IN_USE: u64 = 3;
-/// Seconds for which a past deadline is kept. By then, a leader has covered it or has retired.
+/// Number of seconds for which a past deadline is retained. By then, the leader has either written
+/// a time mark that covers it or stopped serving.
 const SECONDS_KEPT: u64 = 15;
 
-/// The deadlines of a store, as of the last [`update`](Deadlines::update).
+/// The upcoming expiry deadlines in a store, as of the last [`update`](Deadlines::update).
 #[derive(Debug)]
 pub struct Deadlines {
     store: KvStore,
@@ -39,7 +47,8 @@ pub struct Deadlines {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// By range of slots, the seconds in which keys expire. Ranges without any are left out.
+    /// For each slot range, the seconds in which keys expire. Ranges without expiring keys are
+    /// omitted.
     seconds: BTreeMap<ShardId, BTreeSet<u64>>,
     /// `seconds` is complete up to this time.
     until: u64,
@@ -53,17 +62,18 @@ pub struct ExpiringShards {
     pub others_until: Option<UnixMillis>,
 }
 
-/// What the store has reported.
+/// The expiry deadlines that the store has reported.
 #[derive(Debug)]
 struct Reports {
     slots: Arc<Slots>,
-    /// Later deadlines are far.
+    /// The timestamp up to which deadlines are tracked individually.
     near_until: AtomicU64,
-    /// Ranges and seconds since the last update.
+    /// The slot range and second of each near deadline reported since the last update.
     near: Mutex<BTreeSet<(ShardId, u64)>>,
-    /// The earliest far deadline since the last pass.
+    /// The earliest distant deadline reported since the last sweep finished.
     far: AtomicU64,
-    /// The same during that pass; 0 before it. Locked while a pass ends.
+    /// The earliest distant deadline found by the last completed sweep, or 0 before the first. The
+    /// lock is held while a sweep finishes.
     far_in_last_pass: Mutex<u64>,
 }
 
@@ -105,7 +115,8 @@ impl Deadlines {
         deadlines
     }
 
-    /// Forgets everything. After the clock was set back, forgotten deadlines may lie ahead again.
+    /// Discards all tracked deadlines and starts again. This is needed after the clock is set back,
+    /// because deadlines that were already dropped may be in the future again.
     pub fn start_over(&self) {
         let mut known = self.known.lock();
         *known = Known::default();
@@ -113,13 +124,16 @@ impl Deadlines {
         *self.reports.far_in_last_pass.lock() = 0;
     }
 
-    /// Takes the new reports and commands. They are trusted up to `limit`, as more writes may follow.
+    /// Incorporates newly reported deadlines and recent commands. The result is only trusted up to
+    /// `limit`, because more writes may follow.
     pub fn update(&self, limit: UnixMillis) {
         let mut known = self.known.lock();
         let now = self.store.now().0;
-        // Read first: a deadline is reported as near before it stops counting as far.
+        // Read the far deadline first so that none is missed, because a deadline is reported as
+        // near before it stops counting as far.
         known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
-        // A single shard always writes marks, and a far deadline costs its writer no lock.
+        // With a single shard, treat all deadlines as far. Such a shard always writes time marks
+        // anyway, and writers can report far deadlines without a lock.
         let map = self.shards.slots().map();
         let has_several = map.is_some_and(|map| map.width(ShardId(1)) < map.most().get());
         let near_until = if has_several { now + HORIZON } else { 0 };
@@ -158,9 +172,10 @@ impl Deadlines {
         ExpiringShards { shards, others_until: Some(UnixMillis(known.until)) }
     }
 
-    /// The latest time at which only those keys of a shard have expired that had at `mark`.
+    /// Returns the latest time up to which no further key of `shard` expires after `mark`.
     pub fn covered_by(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
-        // A replicated server does not count its commands, and its one mark costs little.
+        // Do not extend the mark of a single shard. A replicated server does not track its
+        // commands, and its one mark is cheap to write.
         let map = self.shards.slots().map().filter(|map| map.width(shard) < map.most().get());
         let Some(ranges) = map.and_then(|map| map.numbers_of(shard)) else { return mark };
         let known = self.known.lock();

@@ -1,5 +1,6 @@
-//! Nodes that did not take over a leadership in time. Each attempt stops the writes of a shard for
-//! half a second, so the next one is made only after a delay, which grows with each failure.
+//! Backs off from nodes that failed to take over leadership in time. Each attempt blocks the
+//! shard's writes for half a second, so retries are delayed, and the delay grows with every
+//! failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +37,7 @@ impl FailedTransfers {
         self.0.lock().remove(&node);
     }
 
-    /// Nodes that must not be asked to lead yet.
+    /// Returns the nodes that are still in backoff and must not be asked to lead.
     pub fn avoided(&self, now: Instant) -> BTreeSet<NodeId> {
         let failures = self.0.lock();
         failures.iter().filter(|(_, it)| it.until > now).map(|(node, _)| *node).collect()

@@ -1,15 +1,18 @@
-//! Whether a node may be given the leadership of a shard. Every transfer uses this decision.
+//! Decides whether a node is fit to be given the leadership of a shard. Every leadership transfer
+//! uses this check.
 //!
 //! ```text
 //!  balance, drain, operator ─▶ reconciler ─▶ order ─┐
 //!  the leader stops, or cannot answer ─▶ successor ─┴─▶ transfer_leadership ─▶ asks the target ─▶ fit? ─▶ Raft
 //! ```
 //!
-//! The leader of the meta group decides by the last heartbeats, which may be some seconds old. The
-//! leader of the shard decides again right before the transfer, when the target has just answered.
+//! The leader of the meta group decides based on the latest heartbeats, which may be a few seconds
+//! old. The shard's leader therefore checks again just before the transfer, using a fresh response
+//! from the target.
 //!
-//! Search indexes only rank the fit nodes: one that builds them leads if no ready one can. So they
-//! never leave a shard without a leader.
+//! The state of the search indexes only ranks the fit nodes. A node that is still building its
+//! indexes can lead if no ready node is able to, so index builds never leave a shard without a
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +29,11 @@ use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchSta
 use crate::peers::Peers;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// A follower that was silent for longer is not asked to lead. The leader sends several Raft
-/// heartbeats in that time.
+/// A follower that has been silent for longer than this is not asked to lead. The period spans
+/// several Raft heartbeats.
 pub(crate) const MAX_SILENCE: Timeout = Timeout::from_millis(600);
-/// A follower may lack this many entries: it receives them during the transfer.
+/// Maximum number of entries by which a transfer target may lag. It receives them during the
+/// transfer.
 pub(crate) const MAX_LAG: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,25 +65,25 @@ pub(crate) enum Unfit {
 }
 
 impl Unfit {
-    /// The error for a refused transfer.
+    /// Returns the error for a transfer of `shard` that was rejected because `node` is unfit.
     pub fn refusal(self, shard: ShardId, node: NodeId) -> NodeError {
         NodeError::Later(format!("node {node} cannot take over {}: {self}", group_name(shard)))
     }
 }
 
-/// A replica that could lead.
+/// A replica that is being considered for leadership.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate<'c> {
     pub shard: ShardId,
-    /// Since when the replica has not answered the leader; `None`: it never answered.
+    /// How long the replica has not responded to the leader, or `None` if it has never responded.
     pub silent_for: Option<Duration>,
-    /// Entries of the leader's log that the replica lacks.
+    /// Number of entries in the leader's log that the replica is missing.
     pub lag: u64,
-    /// Its delay, if it is too far behind to serve soon.
+    /// The replica's lag as a duration, if it is too far behind to start serving promptly.
     pub behind: Option<Duration>,
-    /// What the node reports.
+    /// The health report of the candidate's node.
     pub health: &'c Health,
-    /// Milliseconds that a sync takes on the leader, if its disk is slow, too.
+    /// The current leader's sync latency in milliseconds if its disk is slow, and 0 otherwise.
     pub leader_sync_ms: u64,
     pub timing: Timing,
 }
@@ -92,7 +96,7 @@ impl Candidate<'_> {
     }
 }
 
-/// Whether a replica may be given the leadership.
+/// Checks whether a replica may be given leadership, and returns the reason if not.
 pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     let Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
@@ -119,19 +123,22 @@ pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     if lag > MAX_LAG || behind.is_some() {
         return Err(Unfit::Behind);
     }
-    // If all disks are slow, leaderships are still balanced.
+    // Compare against the leader's disk, so that leadership is still balanced when all disks are
+    // slow.
     if health.slow_sync_ms > 2 * leader_sync_ms {
         return Err(Unfit::DiskSlow);
     }
     Ok(())
 }
 
-/// The meta group answers no searches.
+/// Returns the state of a node's search indexes for `shard`. The meta group serves no searches, so
+/// it is always ready.
 fn search_state(shard: ShardId, health: &Health) -> SearchState {
     if shard == META_GROUP { SearchState::Ready } else { health.search }
 }
 
-/// The voters that the reconciler must not choose, by the last report of the shard's leader.
+/// Returns the voters that the reconciler must not choose as leader, based on the current leader's
+/// latest report.
 pub(crate) fn unfit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     health: impl Fn(NodeId) -> Health,
@@ -142,13 +149,14 @@ pub(crate) fn unfit_by_report(
         voters.partition(|node| fit_by_report((leader, led), *node, &health, timing).is_ok());
     let state = |node: &NodeId| search_state(ShardId(led.shard), &health(*node));
     if fit.iter().any(|node| state(node).is_ready()) {
-        // The leader itself decides whether its indexes are a reason to hand over.
+        // Skip the current leader, which decides for itself whether to hand over because of its
+        // indexes.
         unfit.extend(fit.iter().filter(|it| **it != leader && !state(it).is_ready()));
     }
     unfit
 }
 
-/// As [`fit_to_lead`], by the last report of the shard's leader.
+/// Evaluates [`fit_to_lead`] for `node` using the latest report from the shard's leader.
 fn fit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     node: NodeId,
@@ -175,7 +183,7 @@ pub(crate) struct Fitness {
     knowledge: Arc<Knowledge>,
     peers: Arc<Peers>,
     health: Arc<LocalHealth>,
-    /// Nodes that did not take over a shard from this one.
+    /// Nodes that failed to take over a shard from this node in time.
     pub failed_transfers: FailedTransfers,
 }
 
@@ -193,7 +201,7 @@ impl Fitness {
         }
     }
 
-    /// Whether `node` may lead a group that this node leads. Asks the node.
+    /// Asks `node` for its health and checks whether it may take over a group that this node leads.
     pub(crate) async fn check(&self, group: &Group, node: NodeId) -> Result<SearchState, Unfit> {
         if self.failed_transfers.avoided(Instant::now()).contains(&node) {
             return Err(Unfit::Avoided);
@@ -208,7 +216,8 @@ impl Fitness {
         Ok(search_state(group.shard(), &health))
     }
 
-    /// Whether to obey an order to transfer to `node`. This node could also go on leading.
+    /// Checks whether to carry out an order to transfer leadership to `node`, taking into account
+    /// that this node could also remain the leader.
     pub(crate) async fn check_order(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
         if self.check(group, node).await?.is_ready() {
             return Ok(());
@@ -222,8 +231,8 @@ impl Fitness {
         Ok(())
     }
 
-    /// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
-    /// intact store and ready indexes. `None` if no voter is fit, or this node does not lead.
+    /// Chooses the next leader of a group from its fit voters, preferring one with an intact store
+    /// and ready search indexes. Returns `None` if no voter is fit or this node is not the leader.
     pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
         match self.intact_successor(group).await {
             Some(node) => Some(node),
@@ -231,12 +240,13 @@ impl Fitness {
         }
     }
 
-    /// As `successor`, only among nodes with intact stores.
+    /// Chooses the next leader from the fit voters whose stores are intact.
     pub(crate) async fn intact_successor(&self, group: &Group) -> Option<NodeId> {
         self.best_fit(group, Stores::Intact).await.map(|(node, _)| node)
     }
 
-    /// As `intact_successor`, only among nodes whose search indexes are ready.
+    /// Chooses the next leader from the fit voters that have an intact store and ready search
+    /// indexes.
     pub(crate) async fn ready_successor(&self, group: &Group) -> Option<NodeId> {
         let (node, state) = self.best_fit(group, Stores::Intact).await?;
         state.is_ready().then_some(node)
@@ -260,7 +270,7 @@ impl Fitness {
         fit.into_iter().min_by_key(|(_, state)| *state)
     }
 
-    /// As [`fit_to_lead`], by what this node knows as the leader of the group.
+    /// Evaluates [`fit_to_lead`] for `node` using this leader's own view of the group.
     fn fit_by_status(
         &self,
         status: &GroupStatus,
@@ -286,13 +296,13 @@ enum Stores {
     Corrupt,
 }
 
-/// The voters of a group that this node leads, those with the most entries first. Among equals the
-/// order differs by shard, so that the shards of a node that stops are spread.
+/// Returns the voters of a group that this node leads, most up to date first. Ties are broken
+/// differently for each shard, so that the shards of a stopping node are spread across the others.
 fn by_preference(status: &GroupStatus) -> Vec<NodeId> {
     if status.leadership.role != Role::Leader {
         return Vec::new();
     }
-    /// A difference of so few entries does not matter.
+    /// Log positions are compared at this granularity, because smaller differences do not matter.
     const FEW: u64 = 64;
     let turn = u64::from(status.shard.0);
     let voters = status.members.iter().filter(|member| member.role == MemberRole::Voter);

@@ -1,14 +1,14 @@
-//! Who leads a shard.
+//! Manages the leadership of shards.
 //!
 //! | file | what |
 //! |---|---|
-//! | `takeover.rs` | from the election of this node to its first answer |
-//! | `transfer.rs` | transfer of leadership to another node, without errors for clients |
-//! | `failed_transfers.rs` | nodes that did not take over in time |
-//! | `fitness.rs` | whether a node may be given the leadership of a shard |
-//! | `time_marks.rs` | the time up to which a shard may show keys as expired, replicated with the shard |
-//! | `deadlines.rs` | when the keys of each shard expire next |
-//! | `reports.rs` | what this node reports on the groups that it leads |
+//! | `takeover.rs` | the steps between winning an election and serving the first request |
+//! | `transfer.rs` | transfers leadership to another node without causing client errors |
+//! | `failed_transfers.rs` | backs off from nodes that did not take over in time |
+//! | `fitness.rs` | decides whether a node may be given the leadership of a shard |
+//! | `time_marks.rs` | the replicated timestamp up to which a shard may treat keys as expired |
+//! | `deadlines.rs` | tracks when the next key of each shard expires |
+//! | `reports.rs` | this node's reports on the groups that it leads |
 
 mod deadlines;
 pub(crate) mod failed_transfers;

@@ -1,4 +1,4 @@
-//! What this node reports on the groups that it leads.
+//! Builds this node's status reports for the groups that it leads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl LeaderReports {
         }
     }
 
-    /// The state of a group that this node leads.
+    /// Returns the report for `group`, or `None` if this node is not its leader.
     pub(crate) fn of(&self, group: &Group) -> Option<LeaderReport> {
         let mut led = led(group, &self.context.store, self.knowledge.timing())?;
         led.usage = self.usages.lock().get(&group.shard()).copied();
@@ -45,13 +45,13 @@ impl LeaderReports {
         Some(led)
     }
 
-    /// The state of a group that this node leads.
+    /// Returns the report for `shard`, or an error if this node is not its leader.
     pub(crate) fn of_shard(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
         let group = self.node.group(shard)?;
         self.of(&group).ok_or(Error::NotLeader { leader: None }.into())
     }
 
-    /// The nodes that get no leadership from this one for now.
+    /// Returns the nodes to which this node will not currently transfer leadership.
     pub(crate) fn avoided(&self) -> BTreeSet<NodeId> {
         self.transfers.fitness.failed_transfers.avoided(Instant::now())
     }
@@ -69,7 +69,7 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         committed: status.committed.map(|id| id.index.0),
         applied: status.applied.map(|id| id.index.0),
         held: status.held(),
-        // If it cannot be read now, the next heartbeat has it.
+        // If the splits cannot be read now, the next heartbeat will report them.
         split_off: split::split_off(store, group.shard())
             .map(|shards| shards.iter().map(|shard| shard.0).collect())
             .unwrap_or_default(),
@@ -92,7 +92,8 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
             let is_notable = silent > timing.of(MAX_SILENCE);
             led.silence_ms.insert(node, if is_notable { silent.as_millis() as u64 } else { 0 });
         }
-        // A node with a full disk answers heartbeats, but its replicas do not answer.
+        // Check the replica itself, because a node with a full disk still responds to cluster
+        // heartbeats while its replicas are stopped.
         let answers = member.silent_for.is_some_and(|silent| silent < timing.of(FAILURE_TIMEOUT));
         if member.matched.is_some() && behind <= MAX_LAG && answers {
             led.caught_up.insert(node);

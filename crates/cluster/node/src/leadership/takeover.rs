@@ -1,4 +1,5 @@
-//! What happens between the election of this node as the leader of a shard and its first answer.
+//! The steps between this node's election as the leader of a shard and the first request that it
+//! serves.
 //!
 //! ```text
 //!  elected ─▶ take over (`time_marks.rs`) ─▶ answers
@@ -25,10 +26,10 @@ use crate::own_heartbeats::Heartbeats;
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// Delay before an incomplete change is continued.
+/// Delay before retrying an incomplete membership change.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The task that follows the elections of one group.
+/// The task that reacts to leadership changes in one group.
 pub(crate) struct LeaderWatcher {
     lifetime: Arc<Lifetime>,
     knowledge: Arc<Knowledge>,
@@ -60,7 +61,7 @@ impl LeaderWatcher {
         }
     }
 
-    /// Watches who leads a group, and takes over when this node does.
+    /// Watches the group's leadership, and takes over the shard whenever this node is elected.
     pub(crate) async fn run(self) {
         let group = &self.group;
         let mut leadership = group.leadership();
@@ -112,7 +113,8 @@ impl LeaderWatcher {
     }
 }
 
-/// The task that renews time marks.
+/// The task that renews time marks, the replicated timestamps up to which keys may be treated as
+/// expired.
 pub(crate) struct TimeMarkKeeper {
     lifetime: Arc<Lifetime>,
     node: Arc<Node>,
@@ -120,7 +122,7 @@ pub(crate) struct TimeMarkKeeper {
     clocks: Arc<TimeMarks>,
     transfers: Arc<Transfers>,
     corruption: Arc<CorruptionReports>,
-    /// Shards and terms whose refusal was reported.
+    /// The shards and terms for which a failed takeover has already been logged.
     reported: BTreeSet<(ShardId, u64)>,
 }
 
@@ -144,8 +146,8 @@ impl TimeMarkKeeper {
         }
     }
 
-    /// Maintains the time marks of the shards that this node leads. Transfers leadership if it
-    /// cannot answer for a shard.
+    /// Maintains the time marks of the shards that this node leads, and transfers leadership of any
+    /// shard that it cannot serve.
     pub(crate) async fn run(mut self) {
         while !self.lifetime.is_stopping() {
             self.lifetime.rest(time_marks::INTERVAL).await;
@@ -153,7 +155,7 @@ impl TimeMarkKeeper {
                 if self.reported.insert((shard, term)) {
                     self.note_refusal(shard, &why);
                 }
-                // Do not delay the time marks of other shards.
+                // Limit the wait so that the time marks of other shards are not delayed.
                 let _ = tokio::time::timeout(
                     self.knowledge.timing().of(PROMPT_TIMEOUT),
                     self.transfer_to_successor(shard),

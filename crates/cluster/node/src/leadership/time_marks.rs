@@ -51,46 +51,48 @@ use crate::{planted, reserved};
 
 /// Interval between two checks of the marks.
 pub const INTERVAL: Duration = Duration::from_millis(200);
-/// How far ahead of the clock a mark is set: no longer than a shard is without a leader after a
-/// failure.
+/// How far ahead of the clock a time mark is set. This is no longer than the time for which a shard
+/// is leaderless during a failover.
 const LEAD: Timeout = Timeout::from_millis(1200);
-/// A new leader raises its clock to the mark, so keys expire early. If a long `cluster-timeout` makes
-/// that more than this, it waits first.
+/// Maximum amount by which a new leader advances its clock to the time mark, which makes keys
+/// expire early. If a long `cluster-timeout` would require a larger jump, the leader waits first.
 const MAX_JUMP: Duration = Duration::from_millis(1200);
-/// A mark is set again when less than this is left.
+/// A time mark is renewed when it is less than this far ahead of the clock.
 const LEAST: Timeout = Timeout::from_millis(700);
-/// A mark that is further ahead was set by a wrong clock. Longer than [`LEAD`] with any
-/// `cluster-timeout`, as nodes may differ in that.
+/// A time mark further ahead than this must have been set by a wrong clock. The value exceeds
+/// [`LEAD`] for any `cluster-timeout`, because that setting can differ between nodes.
 const FARTHEST: Duration = Duration::from_secs(15);
-/// Number of keys removed at once after a wrong clock.
+/// Batch size for deleting the keys that a wrong clock has treated as expired.
 const REMOVED_AT_ONCE: usize = 1000;
 /// Delay before a new leader tries again to set a mark.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The time marks of the shards on this node.
+/// Manages the time marks of this node's shards, which are the replicated timestamps up to which
+/// keys may be treated as expired.
 #[derive(Debug)]
 pub struct TimeMarks {
     store: KvStore,
     shards: Arc<LocalShards>,
     timing: Timing,
     deadlines: Deadlines,
-    /// Held while the led shards are read and the clock is set accordingly.
+    /// Held while reading the marks of the led shards and adjusting the clock to match.
     setting: Mutex<()>,
-    /// By shard, the latest mark proposed here. A mark never goes back, even if proposals overlap.
+    /// The latest mark that this node has proposed for each shard. It keeps marks from moving
+    /// backwards when proposals overlap.
     proposed: Mutex<BTreeMap<ShardId, UnixMillis>>,
     /// Shards that are about to be transferred. Their marks are not raised.
     leaving: Mutex<BTreeSet<ShardId>>,
-    /// By shard, the current term and the mark at its beginning. Earlier leaders showed nothing
-    /// later as expired.
+    /// For each shard, the current term and the mark at the start of that term. Earlier leaders
+    /// treated no key with a later deadline as expired.
     found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
-    /// Shards that this node may lead without having taken over.
+    /// Shards that this node may be leading without having completed the takeover.
     unready: Mutex<BTreeSet<ShardId>>,
     /// The number of marks that were read from the store.
     #[cfg(test)]
     pub reads: std::sync::atomic::AtomicU64,
 }
 
-/// A shard whose mark is not raised until this is dropped.
+/// A guard that keeps a shard's time mark from being raised during a leadership transfer.
 pub struct Leaving<'m> {
     marks: &'m TimeMarks,
     shard: ShardId,
@@ -102,18 +104,18 @@ impl Drop for Leaving<'_> {
     }
 }
 
-/// What is left to do before this node may answer for a shard.
+/// The remaining step before a new leader may serve a shard.
 enum TakeOver {
     Done,
-    /// Set these marks.
+    /// The given time marks must be replicated first.
     After(Vec<(ShardId, UnixMillis)>),
-    /// Set this mark back: it is far ahead.
+    /// The given time mark is too far ahead and must be moved back first.
     AfterReset(UnixMillis),
-    /// Wait until the nodes agree on the time, or the mark is near.
+    /// The leader must wait until the nodes agree on the time or the clock is close to the mark.
     Later,
 }
 
-/// A shard that this node leads but cannot answer for.
+/// A shard that this node leads but cannot serve because its takeover failed.
 #[derive(Debug)]
 pub struct Refused {
     pub shard: ShardId,
@@ -138,7 +140,8 @@ impl TimeMarks {
         }
     }
 
-    /// The mark at the beginning of a term; `mark` is the current one.
+    /// Returns the shard's time mark as of the start of `term`. `mark` is the current value, which
+    /// is remembered on the first call in a term.
     fn found_in(&self, shard: ShardId, term: u64, mark: UnixMillis) -> UnixMillis {
         let mut found = self.found.lock();
         let (in_term, first) = found.entry(shard).or_insert((term, mark));
@@ -152,10 +155,11 @@ impl TimeMarks {
         self.leaving.lock()
     }
 
-    /// Waits until the clock reaches the shard's mark, where the next leader's clock starts.
-    /// Otherwise keys would expire early. This node answers meanwhile.
+    /// Waits until the clock reaches the shard's time mark, while this node keeps serving requests.
+    /// The next leader's clock starts at the mark, so keys would otherwise expire early.
     pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
-        // No election separates the two leaders, so even the shortest lifetime needs a mark.
+        // A transfer has no election timeout between the two leaders, so even a key that has only
+        // just been written needs a mark.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
         if is_idle && self.store.may_expire() && self.shards.of(shard).is_ready() {
             let next = self.store.now().max(self.ahead(self.timing.of(LEAST)));
@@ -175,11 +179,11 @@ impl TimeMarks {
         self.setting.lock()
     }
 
-    /// Lets this node answer for a shard that it leads in `term`, once everything shown as expired
-    /// will stay so. Also returns when the term has ended.
+    /// Allows this node to serve a shard that it leads in `term`, once it is certain that expired
+    /// keys will stay expired. Also returns if the term ends first.
     ///
     /// # Errors
-    /// If a mark cannot be read.
+    /// Fails if a time mark cannot be read.
     pub async fn take_over(&self, group: &Group, term: u64) -> Result<(), NodeError> {
         let shard = group.shard();
         loop {
@@ -189,7 +193,8 @@ impl TimeMarks {
                 TakeOver::AfterReset(mark) => self.reset(shard, mark).await?,
                 TakeOver::Later => {}
             }
-            // A leader that has lost contact to the majority may regain it.
+            // Keep retrying while the term lasts, because a leader that has lost its quorum may
+            // regain it.
             let leads = {
                 let leadership = group.leadership();
                 let now = leadership.borrow();
@@ -202,7 +207,8 @@ impl TimeMarks {
         }
     }
 
-    /// Takes over, or returns what to do first.
+    /// Completes the takeover of a shard if possible, and otherwise returns the step that must
+    /// happen first.
     fn try_to_take_over(&self, shard: ShardId, term: u64) -> Result<TakeOver, NodeError> {
         let _setting = self.setting();
         let local = self.shards.of(shard);
@@ -214,7 +220,8 @@ impl TimeMarks {
         if !self.store.clock().is_set() {
             return Ok(TakeOver::Later);
         }
-        // Learn of splits first: this node must not answer for slots that another shard owns now.
+        // Load the shard's splits first, so that this node does not serve slots that now belong to
+        // another shard.
         if !planted::split_is_not_noticed() {
             self.shards.slots().open(split::split_off(&self.store, shard)?);
         }
@@ -231,7 +238,8 @@ impl TimeMarks {
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
-        // Many shards may be taken over at once, so the other marks are read only when needed.
+        // Many shards may be taken over concurrently, so the other shards' marks are read only when
+        // needed.
         let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
         if mark < least {
             return Ok(TakeOver::After(vec![(shard, least.max(self.ahead(self.timing.of(LEAD))))]));
@@ -241,8 +249,8 @@ impl TimeMarks {
         marks.retain(|(other, _)| *other != shard);
         let lowest = marks.iter().map(|(_, mark)| *mark).min().unwrap_or(mark).min(mark);
         self.store.clock().set_ceiling(Some(lowest));
-        // Includes the running clock: otherwise this node's time would stand still until the next
-        // mark is set.
+        // Include the free-running clock, because otherwise this node's time would stand still
+        // until the next mark is set.
         let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
         marks.retain(|(other, mark)| *mark >= least || !self.retire(*other));
         let all = marks.into_iter().chain([(shard, mark)]);
@@ -253,15 +261,15 @@ impl TimeMarks {
             return Ok(TakeOver::Done);
         }
         let next = least.max(self.ahead(self.timing.of(LEAD)));
-        // The takeover of another shard may have proposed them already.
+        // Skip marks that the takeover of another shard has already proposed.
         let proposed = self.proposed.lock();
         let lacking =
             behind.into_iter().filter(|(it, _)| proposed.get(it).is_none_or(|mark| *mark < least));
         Ok(TakeOver::After(lacking.map(|(shard, _)| (shard, next)).collect()))
     }
 
-    /// Removes the keys that a wrong clock has shown as expired up to `mark`, and sets the mark
-    /// back.
+    /// Deletes the keys that a wrong clock may have treated as expired up to `mark`, and then moves
+    /// the mark back.
     async fn reset(&self, shard: ShardId, mark: UnixMillis) -> Result<(), NodeError> {
         let now = self.ahead(Duration::ZERO);
         log_group!(
@@ -282,7 +290,8 @@ impl TimeMarks {
                     }
                 })?;
                 if !batch.is_empty() && reserved::has_changes_head(&self.store, shard)? {
-                    // These removals are not recorded.
+                    // These deletions are not recorded in the change stream, so invalidate its
+                    // head.
                     batch.in_keyspace(CHANGES.number).remove(changes_head(shard));
                 }
                 if !batch.is_empty() && !self.propose(shard, batch).await {
@@ -307,7 +316,7 @@ impl TimeMarks {
         group.propose(Arc::new(batch), Basis::Term(lease.term)).await.is_ok()
     }
 
-    /// Whether this node leads a shard and waits for its clock to be set.
+    /// Returns whether this node leads a shard that is waiting for the shared clock to be set.
     pub fn is_awaited(&self) -> bool {
         if self.store.clock().is_set() {
             return false;
@@ -316,7 +325,8 @@ impl TimeMarks {
         shards.any(|shard| self.shards.of(shard).unready_term().is_some())
     }
 
-    /// Takes over all led shards again, because the clock was wrong.
+    /// Forces a new takeover of every shard that this node leads, after the clock was found to be
+    /// wrong.
     pub fn retire_all(&self) {
         let _setting = self.setting();
         self.store.clock().set_ceiling(None);
@@ -327,8 +337,8 @@ impl TimeMarks {
         }
     }
 
-    /// Raises the marks of the led shards that are nearly due. Returns the shards that this node
-    /// cannot answer for.
+    /// Raises the time marks that are about to be reached. Returns the shards that this node leads
+    /// but cannot serve.
     pub async fn keep(&self) -> Vec<Refused> {
         self.deadlines.update(self.store.now().max(self.ahead(self.timing.of(LEAD))));
         if !self.store.clock().is_set() {
@@ -367,13 +377,13 @@ impl TimeMarks {
         self.store.clock().set_ceiling(earliest.into_iter().chain(others_until).min());
     }
 
-    /// The time up to which the mark of a shard lets the clock run.
+    /// Returns the time up to which the shard's time mark allows the clock to advance.
     fn covered(&self, shard: ShardId) -> UnixMillis {
         let mark = self.mark_or_none(shard);
         if self.leaving().contains(&shard) { mark } else { self.deadlines.covered_by(shard, mark) }
     }
 
-    /// Returns the shards that this node may answer for, now or once it has contact to a majority again.
+    /// Returns the shards that this node may serve, either now or as soon as it regains its quorum.
     fn ready_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
         shards.filter(|shard| self.shards.of(*shard).is_ready())
@@ -384,8 +394,8 @@ impl TimeMarks {
         self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
     }
 
-    /// Requires a new takeover of a shard whose mark cannot be raised now: it would stop the clock
-    /// for all other shards. Returns whether that was necessary.
+    /// Forces a new takeover of a shard that has no lease, because its mark cannot be raised and
+    /// would stop the clock for all other shards. Returns whether the shard was retired.
     fn retire(&self, shard: ShardId) -> bool {
         let local = self.shards.of(shard);
         let has_no_lease = local.lease().is_none();
@@ -396,7 +406,8 @@ impl TimeMarks {
         has_no_lease
     }
 
-    /// The shards that this node leads without having taken over, with a lease or not.
+    /// Returns the shards that this node leads but has not taken over yet, whether or not it holds
+    /// their lease.
     fn unready_shards(&self) -> BTreeSet<ShardId> {
         let mut unready = self.unready.lock();
         unready.retain(|shard| {
@@ -406,8 +417,8 @@ impl TimeMarks {
         unready.clone()
     }
 
-    /// Takes over shards that are still led here but were not answered for. Returns those that
-    /// cannot be taken over.
+    /// Retries the takeover of shards that this node still leads but is not serving. Returns those
+    /// for which it failed.
     async fn take_over_again(&self) -> Vec<Refused> {
         let mut refused = Vec::new();
         for shard in self.unready_shards() {
@@ -426,8 +437,9 @@ impl TimeMarks {
         refused
     }
 
-    /// The running clock plus `span`. Not counted from the node's time, which may have been raised
-    /// to an earlier mark: each failover would move it further ahead.
+    /// Returns the free-running clock plus `span`. The node's effective time is not used, because
+    /// it may have been advanced to a previous mark, so that every failover would push it further
+    /// ahead.
     fn ahead(&self, span: Duration) -> UnixMillis {
         UnixMillis(self.store.clock().running().0 + span.as_millis() as u64)
     }
@@ -440,12 +452,12 @@ impl TimeMarks {
         Ok(millis.map(UnixMillis))
     }
 
-    /// The mark of a shard; 0 if it has none or it cannot be read.
+    /// Returns the shard's time mark, or 0 if it is missing or unreadable.
     fn mark_or_none(&self, shard: ShardId) -> UnixMillis {
         self.mark(shard).ok().flatten().unwrap_or_default()
     }
 
-    /// Proposes marks, and waits a short time until they are set.
+    /// Proposes time marks and waits briefly for them to be applied.
     async fn set(&self, marks: Vec<(ShardId, UnixMillis)>) {
         let propose = |(shard, mark): (ShardId, UnixMillis)| {
             let group = self.shards.of(shard).group()?;
@@ -461,7 +473,7 @@ impl TimeMarks {
         let proposed: Vec<_> = marks.into_iter().filter_map(propose).collect();
         let all = async {
             for one in proposed {
-                // The caller checks which ones are set.
+                // Ignore failures, because the caller checks which marks were actually set.
                 let _ = one.await;
             }
         };

@@ -1,4 +1,4 @@
-//! Transfer of leadership to another node, without errors for clients.
+//! Transfers leadership to another node without causing errors for clients.
 //!
 //! ```text
 //!  wait for the time mark ─▶ close the shard's queue ─▶ writes in flight are committed ─▶ the other node leads ─▶ open: MOVED
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! # Invariant
-//! - A closed shard queue is opened again, even if the transfer fails.
+//! - A shard's queue is always reopened after being closed, even if the transfer fails.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,21 +27,22 @@ use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
 const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
-/// The same while this node has its lease: the writes are only slow, and a transfer would leave
-/// their outcome unknown.
+/// How long to wait for in-flight writes while this node still holds its lease. The writes are then
+/// merely slow, and transferring early would leave their outcome unknown.
 const IN_FLIGHT_TIMEOUT_WITH_LEASE: Timeout = Timeout::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a node that stops may take to transfer all its leaderships.
+/// How long a node that is shutting down may take to transfer all shards that it leads.
 const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
-/// Interval between two checks of this node's fitness.
+/// Interval between checks of whether this node is still fit to lead.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a handover because of search indexes. The ready node may have to give the shard back,
-/// as with a corrupt record, and each transfer delays writes.
+/// Pause after handing over shards because this node's search indexes are not ready. The target may
+/// have to give a shard back, for example because of a corrupt record, and every transfer delays
+/// writes.
 const SEARCH_HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Delay before the next voter is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A shard that accepts no new writes until this is dropped.
+/// A guard that blocks new writes to a shard until it is dropped.
 pub(crate) struct ClosedShard {
     shards: Arc<LocalShards>,
     shard: ShardId,
@@ -80,8 +81,8 @@ impl FitnessWatcher {
         }
     }
 
-    /// Transfers all leaderships while the clock of this node is wrong, or its packets are lost.
-    /// Also hands over those that it has got before its search indexes were ready.
+    /// Hands over all shards while this node's clock is wrong or its packets are being lost. Also
+    /// hands over the shards that elected it before its search indexes were ready.
     pub(crate) async fn run(self) {
         let mut paused_until = Instant::now();
         while !self.lifetime.is_stopping() {
@@ -120,10 +121,11 @@ impl Transfers {
         }
     }
 
-    /// Transfers the leadership of a shard to `to`, if that node is fit.
+    /// Transfers the leadership of a shard to `to`, if that node is fit to lead.
     ///
     /// # Errors
-    /// Why the node is not fit, or why the group refuses. This node goes on leading, if it can.
+    /// Fails if the target is unfit or the group rejects the transfer. This node then remains the
+    /// leader if it can.
     pub(crate) async fn transfer(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
         let group = self.node.group(shard)?;
         if to == group.node() {
@@ -133,7 +135,7 @@ impl Transfers {
         self.hand_over(&group, to).await
     }
 
-    /// As `transfer`, for a target that the reconciler or an operator has chosen.
+    /// Transfers leadership to a target chosen by the reconciler or an operator.
     pub(crate) async fn transfer_as_ordered(
         &self,
         group: &Group,
@@ -149,7 +151,7 @@ impl Transfers {
     async fn hand_over(&self, group: &Group, to: NodeId) -> Result<(), NodeError> {
         let shard = group.shard();
         let _leaving = self.clocks.run_out(shard).await;
-        // Checked again: waiting may have taken a second.
+        // Check the target again, because waiting for the time mark may have taken a second.
         self.fitness.check(group, to).await.map_err(|why| why.refusal(shard, to))?;
         let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
         let begun = Instant::now();
@@ -177,10 +179,11 @@ impl Transfers {
         Ok(transferred?)
     }
 
-    /// Transfers all leaderships, after the node has announced that it leaves.
+    /// Hands over every shard that this node leads. Call this after announcing the shutdown.
     pub(crate) async fn transfer_all(self: &Arc<Self>) {
         let handed = async {
-            // An order sent before the announcement may still make this node a leader.
+            // Repeat until no shard is left, because an order sent before the shutdown announcement
+            // may still make this node a leader.
             while self.transfer_led_groups().await > 0 {}
         };
         if tokio::time::timeout(self.context.options.timing.of(TRANSFERS_TIMEOUT), handed)
@@ -191,7 +194,8 @@ impl Transfers {
         }
     }
 
-    /// Transfers shards to nodes whose search indexes are ready. Returns whether it has tried any.
+    /// Transfers shards to nodes whose search indexes are ready. Returns whether any transfer was
+    /// attempted.
     async fn transfer_to_ready(self: &Arc<Self>, shards: BTreeSet<ShardId>) -> bool {
         let mut handed = Vec::new();
         for group in shards.into_iter().filter_map(|shard| self.node.group(shard).ok()) {
@@ -218,7 +222,8 @@ impl Transfers {
         has_tried
     }
 
-    /// Transfers all current leaderships. Returns how many there were.
+    /// Transfers every group that this node currently leads. Returns the number of groups for which
+    /// a transfer was attempted.
     async fn transfer_led_groups(self: &Arc<Self>) -> usize {
         let mut handed = Vec::new();
         for group in self.node.groups() {

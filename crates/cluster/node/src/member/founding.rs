@@ -1,16 +1,18 @@
-//! Founding a cluster: the first node creates all groups, with the keys that its store already has.
+//! Bootstraps a cluster. The first node creates all Raft groups and keeps any keys that its store
+//! already contains.
 //!
 //! ```text
 //!  groups with this node as the only voter ─▶ each log is purged at its beginning
 //!      ─▶ the topology is written ─▶ the identity file says *member*
 //! ```
 //!
-//! The existing keys are in no Raft log. So each log is purged at its beginning: a new replica then
-//! needs a snapshot, which includes these keys. The purge also keeps elections safe: an empty replica on
-//! the founder never receives the first entry, which would make it the only voter again.
+//! The existing keys are not in any Raft log, so the start of each log is purged. This forces every
+//! new replica to receive a snapshot, which does include those keys. The purge also keeps elections
+//! safe, because an empty replica on the first node can then never receive the initial entry, which
+//! would make it the sole voter again.
 //!
-//! Every step can be repeated. Until all are done, the identity file says *founding*, and the next
-//! start continues.
+//! Every step is idempotent. The identity file stays in the *founding* phase until all steps are
+//! complete, so an interrupted bootstrap resumes at the next startup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +32,14 @@ use crate::meta_group::stored_topology;
 use crate::reserved;
 use crate::tasks::spawn;
 
-/// The id of the node that founds a cluster.
+/// The id of the node that bootstraps a cluster.
 pub(crate) const FIRST: NodeId = NodeId(1);
 /// How long a single voter may take to elect itself.
 const ELECTION: Duration = Duration::from_secs(30);
 
 impl Member {
-    /// Founds the cluster that the identity file describes. Returns the new identity file, and the
-    /// member.
+    /// Bootstraps the cluster described by the identity file. Returns the updated identity file and
+    /// the member.
     pub(crate) async fn found(
         context: NodeContext,
         identity_file: IdentityFile,
@@ -74,7 +76,8 @@ impl Member {
             let mut topology = Topology::found(cluster, shards, factor, first);
             topology.apply(&options.mode.change())?;
             topology.apply(&options.newest_version.change())?;
-            // A single server has used the store.
+            // If a standalone server used this store before, carry its function libraries over into
+            // the topology.
             if let Some(functions) = member.base.context.store.get(FUNCTIONS)? {
                 let name = FUNCTIONS_SETTING.to_owned();
                 let value = Some(BASE64.encode(functions));
@@ -92,7 +95,8 @@ impl Member {
             Ok(group) => group,
             Err(_) => self.base.node.create_group(shard).await?,
         };
-        // Asks the log: a group that was just opened does not know its members yet.
+        // Check the log instead of the membership, which a group that was just opened does not know
+        // yet.
         if group.is_new() {
             let address = self.base.context.options.peer.to_string();
             group.initialize(&[(self.id(), address)]).await?;

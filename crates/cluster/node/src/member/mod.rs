@@ -1,16 +1,17 @@
-//! A node that belongs to a cluster: creates its parts, and starts their tasks.
+//! Assembles a cluster member from its components and starts their tasks.
 //!
-//! Each part owns its state, and holds the lower parts that it uses. No part names the member.
+//! Each component owns its state and holds references to the lower-level components that it uses.
+//! No component refers to the member itself.
 //!
 //! | file | what |
 //! |---|---|
-//! | `requests.rs` | passes each request of another node to the part that answers it |
-//! | `founding.rs` | the first node founds the cluster |
-//! | `report.rs` | `CLUSTER STATUS`: all nodes and shards with their figures |
-//! | `operations.rs` | what the node and its server ask of a member |
+//! | `requests.rs` | dispatches requests from other nodes to the responsible component |
+//! | `founding.rs` | bootstraps a cluster on its first node |
+//! | `report.rs` | `CLUSTER STATUS`: all nodes and shards with their statistics |
+//! | `operations.rs` | the operations that a member offers to its node and server |
 //!
 //! # Invariant
-//! - No lock is held across an `await`, except those of `tokio`.
+//! - Only `tokio` locks may be held across an `await`.
 
 mod founding;
 mod operations;
@@ -80,10 +81,10 @@ use crate::upgrade::finalization::Finalizer;
 use crate::usage::UsageMeter;
 use crate::{exclusion, reserved};
 
-/// A node that belongs to a cluster. A part uses only parts that are listed before it.
+/// A node that belongs to a cluster. Each of its components depends only on those listed before it.
 pub struct Member {
     base: Base,
-    /// The times up to which shards led here may show keys as expired.
+    /// The timestamps up to which the shards led by this node may treat keys as expired.
     clocks: Arc<TimeMarks>,
     transfers: Arc<Transfers>,
     reports: Arc<LeaderReports>,
@@ -105,8 +106,8 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
-    /// Starts the member that the identity file names. `reported` is a topology that another node has
-    /// just sent.
+    /// Starts the member described by the identity file. `reported` is a topology that another node
+    /// has just sent, if any.
     pub(crate) async fn start(
         context: NodeContext,
         identity_file: IdentityFile,
@@ -127,7 +128,7 @@ impl Member {
         Member::assemble(context, identity_file, identity, reported).await
     }
 
-    /// Creates the member, and opens the groups that the store has.
+    /// Creates the member and opens the Raft groups found in the store.
     async fn assemble(
         context: NodeContext,
         identity_file: IdentityFile,
@@ -144,7 +145,8 @@ impl Member {
             return Err(NodeError::Refused(exclusion::notice(identity.node)));
         }
         let stored = match stored_topology(&context.store) {
-            // Other nodes send the topology, and replace a corrupt replica.
+            // Continue without the topology, because other nodes will send it and replace a corrupt
+            // replica.
             Err(error) if error.is_lost_topology() => {
                 tracing::error!(%error, "failed to read the topology");
                 None
@@ -152,7 +154,7 @@ impl Member {
             stored => stored?,
         };
         let known = [reported, stored, saved_topology::read(&options.data_dir)];
-        // The file may be left over from another cluster.
+        // The saved topology file may be left over from another cluster.
         let known = known.into_iter().flatten().filter(|it| it.cluster().0 == identity.cluster.0);
         let known = known.max_by_key(Topology::epoch);
         let version_file = VersionFile::open(&options)?;
@@ -224,8 +226,9 @@ impl Member {
         };
         let member = Arc::new(Member::on(base, clocks, Arc::new(rollback), &split));
         member.base.meta_client.set_responder(Arc::<Member>::downgrade(&member));
-        // The host takes its first topology for the state before the restart. The meta group, which
-        // is followed from here on, may begin with an older one.
+        // Give the host the newest known topology first, because it treats its first one as the
+        // state before the restart. The meta group, which is followed from here on, may start with
+        // an older one.
         if let Some(topology) = &known {
             member.base.context.host.adopt(topology);
         }
@@ -239,7 +242,7 @@ impl Member {
         Ok(member)
     }
 
-    /// Creates the higher parts.
+    /// Builds the higher-level components on top of `base`.
     fn on(
         base: Base,
         clocks: Arc<TimeMarks>,
@@ -282,7 +285,7 @@ impl Member {
         }
     }
 
-    /// Starts the background tasks. `contacts` are the peer addresses that the operator gave.
+    /// Starts the background tasks. `contacts` are the peer addresses configured by the operator.
     pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
         let Base { context, node, lifetime, knowledge, peers, health, .. } = &self.base;
         let Base { corruption, usages, .. } = &self.base;
@@ -312,7 +315,8 @@ impl Member {
                 AccidentalClusterDetector::new(lifetime, context, node, knowledge, contacts).run(),
             );
         }
-        // No service manager waits until a simulated node is ready.
+        // A simulated node skips the readiness tracking, because no service manager is waiting for
+        // it.
         #[cfg(feature = "simulated-cluster")]
         if self.base.context.options.simulated.is_some() {
             return;
@@ -321,7 +325,8 @@ impl Member {
         spawn(StartupCatchUp::new(lifetime, node, knowledge, health, follower_reads).run());
     }
 
-    /// Transfers all leaderships, as before a stop.
+    /// Announces that this node is leaving and hands over every shard that it leads, in preparation
+    /// for shutdown.
     pub async fn transfer_all_leaderships(&self) {
         sender::announce_leaving(&self.heartbeat).await;
         self.transfers.transfer_all().await;
@@ -366,7 +371,7 @@ async fn start_node(
     Ok(Node::start(config, Arc::new(store.clone()), forwarded).await?)
 }
 
-/// The store for the Raft groups. It reports corruption, and the duration of syncs.
+/// Returns the store for the Raft groups, configured to report corruption and sync latencies.
 fn observed_store(
     context: &NodeContext,
     repairs: &Arc<Repairs>,

@@ -1,4 +1,4 @@
-//! What the node and its server ask of a member.
+//! The operations that a cluster member offers to its node and server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::placement::admin_requests;
 use crate::recovery::{self, Recovery};
 
 impl Member {
-    /// Why the store takes no more writes, if so.
+    /// Returns the failure that has stopped the store from accepting writes, if any.
     #[cfg(feature = "simulated-cluster")]
     pub fn failure(&self) -> Option<aryavarth::Error> {
         self.base.node.failure()
@@ -28,7 +28,7 @@ impl Member {
         self.base.knowledge.topology()
     }
 
-    /// The leader of a group, as far as known.
+    /// Returns the last known leader of `shard`.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         self.base.knowledge.leader_of(shard)
     }
@@ -38,7 +38,7 @@ impl Member {
         self.base.meta.broadcast_topology().await;
     }
 
-    /// Whether the known topology has all changes from before the start of this node.
+    /// Returns whether the known topology includes all changes made before this node started.
     pub fn confirm_topology(&self) -> bool {
         self.base.meta.confirm_topology()
     }
@@ -47,27 +47,27 @@ impl Member {
         self.base.corruption.counts()
     }
 
-    /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
+    /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
     pub fn clock_error(&self) -> Option<i64> {
         self.base.health.clock_error()
     }
 
-    /// Replicas that have not caught up yet since the start.
+    /// Returns the number of replicas that have not caught up since startup.
     pub fn replicas_behind(&self) -> usize {
         self.base.health.replicas_behind()
     }
 
-    /// Whether replicas here have stopped because the disk is full.
+    /// Returns whether local replicas have stopped because the disk is full.
     pub fn is_disk_full(&self) -> bool {
         self.base.health.is_disk_full()
     }
 
-    /// Sets what heartbeats say about the backup of this node.
+    /// Sets or clears the backup problem that this node reports in its heartbeats.
     pub fn report_backup_problem(&self, problem: Option<String>) {
         self.base.health.report_backup_problem(problem)
     }
 
-    /// What [`Host::measurements`](crate::Host::measurements) returns on another node.
+    /// Fetches the result of [`Host::measurements`](crate::Host::measurements) from another node.
     pub async fn measurements(
         &self,
         node: NodeId,
@@ -77,7 +77,7 @@ impl Member {
         self.base.peers.measurements(node, since, within).await
     }
 
-    /// Sends bytes to a node, and waits for its answer.
+    /// Forwards `body` to another node and waits for its response.
     pub async fn pass_on(
         &self,
         node: NodeId,
@@ -97,7 +97,7 @@ impl Member {
         self.base.peers.open_pipe(node, outgoing, within).await
     }
 
-    /// The topology that the leader of the meta group knows. This node adopts it.
+    /// Fetches the current topology from the leader of the meta group and adopts it.
     pub(crate) async fn fetch_topology(&self) -> Result<Arc<Topology>, NodeError> {
         self.base.meta_client.fetch_topology().await
     }
@@ -126,7 +126,8 @@ impl Member {
         self.base.corruption.note_failed_read(error);
     }
 
-    /// Whether a voter of the meta group reports that the heartbeats of this node do not reach it.
+    /// Returns whether `voter` of the meta group reports that it is not receiving this node's
+    /// heartbeats.
     pub(crate) fn is_missed_by(&self, voter: NodeId) -> bool {
         relay::misses(&self.known(), voter, self.id())
     }
@@ -135,18 +136,18 @@ impl Member {
         self.base.knowledge.since.elapsed()
     }
 
-    /// Returns whether this is the first request.
+    /// Records a shutdown request and returns whether it is the first one.
     pub(crate) fn request_stop(&self) -> bool {
         self.base.lifetime.request_stop()
     }
 
-    /// Waits while the stop of this node would halt the writes of a shard, but at most for some
-    /// minutes.
+    /// Waits until this node can shut down without blocking writes to any shard, giving up after a
+    /// few minutes.
     pub async fn await_other_copies(&self) {
         Arc::new(GracefulStop::new(&self.base, &self.reports)).await_other_copies().await;
     }
 
-    /// Starts a repair, and waits until one has written records again.
+    /// Starts a repair and waits until some repair has rewritten records.
     pub(crate) async fn await_repair(&self) {
         self.base.corruption.repairs.await_rewrite().await;
     }

@@ -1,4 +1,4 @@
-//! `CLUSTER STATUS`: all nodes and shards, by their last heartbeats.
+//! Builds the `CLUSTER STATUS` report of all nodes and shards from the latest heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,19 +38,21 @@ impl Member {
         };
         let mut status = Report::of(&news, &topology, self).status();
         if lacks_heartbeats {
-            // Without them, no copy would count as missing. This says whether the node is cut off.
+            // Without heartbeats, no replica would appear to be missing. Use the local summary
+            // instead, which shows whether this node is partitioned.
             status.summary = self.known().summary.clone();
         }
         Ok(status)
     }
 
-    /// The settings and users of the reachable nodes of a status.
+    /// Returns the settings and users of the nodes that `status` lists as reachable.
     pub(crate) async fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
         profiles::collect(&self.base.context.host, &self.base.peers, status).await
     }
 }
 
-/// What the leader of the meta group knows. If it does not answer: what another voter knows.
+/// Fetches the cluster overview from the leader of the meta group, or from another voter if the
+/// leader does not respond.
 async fn overview(member: &Member, topology: &Topology) -> Option<News> {
     let asked = timeout(
         member.timing().of(OVERVIEW_TIMEOUT),

@@ -1,4 +1,4 @@
-//! Passes each request of another node to the part that answers it.
+//! Dispatches each request from another node to the component that handles it.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -22,15 +22,15 @@ use crate::recovery::{fencing, survivor};
 use crate::repair::messages::{self as repair_messages, REPAIR_REQUEST};
 use crate::repair::replacement_request;
 
-/// Receives the requests of other nodes. They may arrive before the member exists that answers
-/// them.
+/// Receives requests from other nodes, which may arrive before the member that handles them has
+/// been created.
 #[derive(Default)]
 pub(crate) struct PeerRequestHandler(OnceLock<Weak<Member>>);
 
 impl PeerRequestHandler {
-    /// Lets `member` answer from now on.
+    /// Routes all further requests to `member`.
     pub(crate) fn begin(&self, member: &Arc<Member>) {
-        // Called once.
+        // This cannot fail, because the method is only called once.
         let _ = self.0.set(Arc::downgrade(member));
     }
 
@@ -92,7 +92,7 @@ impl PeerHandler for PeerRequestHandler {
     }
 
     fn note_contradiction(&self, shard: ShardId, entry: EntryId) {
-        // While the node starts, the leader tries again.
+        // It is safe to ignore the conflict during startup, because the leader will retry.
         let Some(member) = self.member() else { return };
         let directory = member.base.context.options.data_dir.directory().to_owned();
         let node = member.id();
@@ -199,7 +199,7 @@ impl Member {
     }
 }
 
-/// The response for an error: whether a retry may help.
+/// Converts an error into a response that tells the peer whether retrying may help.
 fn decline(error: &NodeError) -> PeerResponse {
     match error {
         NodeError::Refused(_) | NodeError::Topology(_) | NodeError::NotNow { .. } => {

@@ -1,11 +1,12 @@
-//! Detects a node that founded a cluster by mistake.
+//! Detects a node that bootstrapped a new cluster by mistake.
 //!
-//! Its disk was lost, and it was started with `--init` instead of `--join`: the old cluster then
-//! connects to its address. Or it was started with `--init` first, and now with `--join`. Clients
-//! would find two clusters.
+//! This can happen in two ways. A node that lost its disk may be restarted with `--init` instead of
+//! `--join`, in which case its old cluster keeps connecting to its address. Or a node may be
+//! started with `--init` first and with `--join` later. Either way, clients would see two separate
+//! clusters.
 //!
-//! This is the view of the mistaken node. The old cluster reports the same mistake in its status,
-//! because its calls to that address are refused (`heartbeat/prober.rs`).
+//! This module runs on the misconfigured node. The old cluster reports the same mistake in its
+//! status, because its requests to that address are rejected (`heartbeat/prober.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,22 +21,23 @@ use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
 use crate::reserved;
 
-/// Most mistakes show within this time after the start.
+/// The period after startup during which most accidental clusters are detected.
 const SOON: Duration = Duration::from_secs(10);
-/// Interval between two checks in that time.
+/// Interval between checks for an accidental cluster shortly after startup.
 const AT_FIRST: Duration = Duration::from_millis(50);
-/// Interval between two later checks.
+/// Interval between checks for an accidental cluster once the startup period is over.
 const LATER: Duration = Duration::from_secs(2);
-/// More than the reserved keys of any node.
+/// An upper bound on the number of reserved (internal) keys that a node stores.
 const RESERVED_KEYS: usize = 100_000;
 
-/// The task that watches a node while it is alone in its cluster.
+/// A background task that looks for signs of an accidental bootstrap while this node is the only
+/// member of its cluster.
 pub(crate) struct AccidentalClusterDetector {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
     node: Arc<Node>,
     knowledge: Arc<Knowledge>,
-    /// The peer addresses that the operator gave at the start.
+    /// The peer addresses that the operator configured at startup.
     contacts: Arc<[String]>,
 }
 
@@ -56,8 +58,9 @@ impl AccidentalClusterDetector {
         }
     }
 
-    /// Ends a node that is alone in its cluster, was just started, and belongs to another cluster.
-    /// If it may have served clients, it only reports that in its log and its status.
+    /// Shuts down a newly started single-node cluster if the node turns out to belong to another
+    /// cluster. If the node may already have served clients, the mistake is only reported in its
+    /// log and status.
     pub(crate) async fn run(self) {
         let begun = Instant::now();
         let mut asked = None;
@@ -78,8 +81,9 @@ impl AccidentalClusterDetector {
         }
     }
 
-    /// Keeps the status informed for as long as the `join` setting leads to another cluster. A single
-    /// call from another cluster is not reported there, because its address may merely have been reused.
+    /// Reports the mistake in the cluster status for as long as the `join` setting points to
+    /// another cluster. An incoming request from another cluster is not reported there, because the
+    /// address may merely have been reused.
     async fn report_in_status(&self) {
         while self.knowledge.is_alone() && !self.lifetime.is_stopping() {
             let why = self.was_to_join_others().await;
@@ -112,11 +116,13 @@ impl AccidentalClusterDetector {
     }
 
     fn has_keys_of_clients(&self) -> bool {
-        // The first keyspace is the default one, which has the reserved keys.
+        // Skip the default keyspace, which comes first, because its count includes the reserved
+        // keys.
         let others = self.context.store.estimated_keyspaces().into_iter().skip(1);
         let mut has = others.map(|keyspace| keyspace.len).sum::<u64>() > 0;
         let show = |entry: EntryRef<'_>| has |= !reserved::is_reserved(entry.key);
-        // More keys than are reserved.
+        // The scan limit exceeds the number of reserved keys, so the scan reaches a client key if
+        // one exists.
         let looked = self.context.store.scan(ScanPosition::START, RESERVED_KEYS, show);
         has || !looked.is_ok_and(|looked| looked.corruption.is_none())
     }

@@ -48,7 +48,8 @@ use crate::messages::addresses::{Claim, Verdict};
 use crate::peers::Peers;
 use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
 
-/// Guards the addresses under which a member accepts the other nodes.
+/// Decides at which peer address this member accepts each other node, so that a copied data
+/// directory cannot impersonate its original.
 pub(crate) struct AddressGuard {
     context: NodeContext,
     identity: Identity,
@@ -63,9 +64,11 @@ struct GuardState {
     contacts: Option<Arc<[String]>>,
     /// Addresses that an operator has confirmed, and that their nodes have not claimed yet.
     confirmed: BTreeMap<NodeId, SocketAddr>,
-    /// The addresses that all nodes had when this member started, if it started at a new one.
+    /// The recorded addresses of all nodes at startup. Only populated if this member itself started
+    /// at a new address.
     old_addresses: BTreeMap<NodeId, String>,
-    /// While the whole cluster appears to be moving, the nodes that have not been found yet.
+    /// The nodes that have not been located yet while the whole cluster appears to be moving to new
+    /// addresses.
     awaited: NodeSet,
 }
 
@@ -85,13 +88,14 @@ impl AddressGuard {
         }
     }
 
-    /// Starts to decide claims. `contacts` are the entries of the `join` setting.
+    /// Enables the evaluation of address claims. `contacts` are the entries of the `join` setting.
     pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
         let has_moved = self.own_claim().has_moved;
         let topology = self.knowledge.topology();
         let mut state = self.state.lock();
         state.contacts = Some(Arc::clone(contacts));
-        // A `join` setting that lists all nodes says where they are, so no other address counts.
+        // If the `join` setting lists all nodes, it already gives their new addresses, so unlisted
+        // addresses are not accepted.
         if let Some(topology) = topology.filter(|it| has_moved && contacts.len() < it.nodes().len())
         {
             state.old_addresses = topology.nodes().map(|it| (it.id, it.peer.to_string())).collect();
@@ -99,7 +103,7 @@ impl AddressGuard {
         }
     }
 
-    /// Returns the claim that this node makes to others.
+    /// Returns the identity and peer address that this node presents to other members.
     pub(crate) fn own_claim(&self) -> Claim {
         let topology = self.knowledge.topology();
         Claim::of(self.identity, self.context.options.peer, topology.as_deref())
@@ -116,24 +120,26 @@ impl AddressGuard {
         }
     }
 
-    /// Decides on a claim. If it is accepted, this member connects to the new address from now on,
-    /// and refuses the old one.
+    /// Decides whether to accept a process at the address that it claims. If so, this member
+    /// connects to the new address from now on and rejects the old one.
     ///
     /// # Errors
-    /// [`NodeError::Later`] if this member cannot judge the claim, because it is starting, belongs
-    /// to another cluster or does not know the node yet. [`NodeError::Refused`] if the node has
-    /// another directory.
+    /// Returns [`NodeError::Later`] if this member cannot evaluate the claim because it is
+    /// starting, belongs to another cluster or does not know the node yet. Returns
+    /// [`NodeError::Refused`] if the node is registered with a different data directory.
     pub(crate) async fn judge(&self, claim: Claim) -> Result<Verdict, NodeError> {
         let node = NodeId(claim.node);
         let topology = self.check_identity(claim)?;
         if node == self.identity.node {
-            // A proxy in the `join` setting may have led this node's own claim back to it.
+            // Ignore this node's own claim, which a proxy in the `join` setting may have routed
+            // back to it.
             if claim.peer != self.context.options.peer {
                 self.note_claimant(node, claim.peer);
             }
             return Ok(Verdict::Duplicate { running_at: self.context.options.peer.to_string() });
         }
-        // The topology has forgotten the address of a removed node. Such a node displaces no member.
+        // The topology no longer records the address of a removed node, so trust its claim that it
+        // has not moved. Accepting it cannot displace a member.
         let has_stayed = is_removed(&topology, node) && !claim.has_moved;
         let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
         if has_evidence && self.bind(node, claim.peer) {
@@ -155,8 +161,8 @@ impl AddressGuard {
             && self.bind(node, claim.peer)
     }
 
-    /// Returns whether this member has evidence for a report that `node` is at `peer`. If it has
-    /// none, the address is shown to the operator as that of a claimant.
+    /// Returns whether this member has independent evidence that `node` is at `peer`. If not, the
+    /// address is shown to the operator as an unconfirmed claim.
     pub(crate) async fn is_plausible(
         &self,
         topology: &Topology,
@@ -170,12 +176,12 @@ impl AddressGuard {
         false
     }
 
-    /// Carries out `CLUSTER SET-ADDRESS` on this member and on all others that answer. It needs no
-    /// quorum, because the nodes that wait for confirmation may be the majority.
+    /// Executes `CLUSTER SET-ADDRESS` on this member and on every other member that responds. No
+    /// quorum is required, because a majority of the nodes may be waiting for confirmation.
     ///
     /// # Errors
-    /// [`NodeError::Refused`] if the node still runs at another address, and
-    /// [`NodeError::Topology`] if there has never been such a node.
+    /// Returns [`NodeError::Refused`] if the node is still running at another address, and
+    /// [`NodeError::Topology`] if the node has never existed.
     pub(crate) async fn confirm_everywhere(
         &self,
         peers: &Peers,
@@ -193,8 +199,9 @@ impl AddressGuard {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let request = PeerRequest::ConfirmAddress { node: node.0, peer };
         let others = topology.nodes().filter(|it| ![self.identity.node, node].contains(&it.id));
-        // A member that misses the request learns the address from any node that it accepts. If
-        // there is none, it shows the claimant in its own status.
+        // Failures are ignored, because a member that misses the request learns the address from
+        // any node that it accepts. If there is no such node, it reports the unconfirmed claim in
+        // its own status.
         join_all(others.map(|other| peers.ask(other.id, &request, PROMPT_TIMEOUT))).await;
         Ok(())
     }
@@ -203,7 +210,7 @@ impl AddressGuard {
     /// claims it, so that a mistyped address does not lock the node out.
     ///
     /// # Errors
-    /// [`NodeError::Topology`] if there has never been such a node.
+    /// Returns [`NodeError::Topology`] if the node has never existed.
     pub(crate) fn confirm(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         if node.0 == 0 || node >= topology.next_node() {
@@ -224,7 +231,7 @@ impl AddressGuard {
         }
     }
 
-    /// Returns the address at which `node` answers now, if it does.
+    /// Returns the currently bound address of `node` if the node responds there.
     async fn running_at(&self, node: NodeId) -> Option<String> {
         if node == self.identity.node {
             return Some(self.context.options.peer.to_string());
@@ -234,7 +241,8 @@ impl AddressGuard {
         (answering.node == node).then_some(address)
     }
 
-    /// Checks the parts of a claim that a copy shares with its original, and returns the topology.
+    /// Verifies the cluster id, node id and incarnation of a claim, and returns the topology. A
+    /// copied data directory passes this check just as its original does.
     fn check_identity(&self, claim: Claim) -> Result<Arc<Topology>, NodeError> {
         let node = NodeId(claim.node);
         if claim.cluster != self.identity.cluster.0 {
@@ -253,15 +261,17 @@ impl AddressGuard {
         Ok(topology)
     }
 
-    /// Returns whether something other than the claim itself places `node` at `peer`.
+    /// Returns whether there is evidence, independent of the claim itself, that `node` is at
+    /// address `peer`.
     async fn has_evidence(&self, topology: &Topology, node: NodeId, peer: SocketAddr) -> bool {
         let bound = self.node.roster().address(node);
         let registered = topology.node(node);
         let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
         let contacts = {
             let state = self.state.lock();
-            // Any old address counts, because the topology swaps the addresses of two nodes when one
-            // takes that of the other. A new address shows that another member has found the node.
+            // Compare against the old addresses of all nodes, because the topology swaps two nodes'
+            // addresses when one takes over the other's. A binding to a new address means that
+            // another member has already located the node.
             let is_awaited = state.awaited.contains(&node)
                 && state.old_addresses.values().any(|old| bound.as_ref() == Some(old));
             if known_addresses.contains(&Some(peer.to_string()))

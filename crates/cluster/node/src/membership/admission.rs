@@ -1,4 +1,5 @@
-//! Admission of new nodes, and of nodes that replace a corrupt one.
+//! Admits new nodes, including replacements for corrupt nodes. Any member forwards a join request
+//! to the leader of the meta group, which decides on it.
 //!
 //! ```text
 //!  new node ─▶ any member ─▶ the leader of the meta group ─┬─ it must accept a connection of this leader
@@ -8,11 +9,11 @@
 //! ```
 //!
 //! # Invariants
-//! - A node that asks twice is admitted once.
+//! - Admission is idempotent: a node that repeats its request is admitted only once.
 //! - A process replaces a node only if it is [accepted as that node](crate::membership::addresses),
 //!   because an old copy of a directory looks exactly like a disk that was rolled back.
-//! - A corrupt node is removed only while a majority of each of its groups answers without it.
-//!   Nodes that are allowed to leave do not count.
+//! - A corrupt node is removed only if each of its Raft groups has a reachable quorum without it.
+//!   Nodes that already have permission to leave do not count towards that quorum.
 
 use aryavarth_replication::{Incarnation, Node};
 use aryavarth_topology::{
@@ -33,7 +34,7 @@ use crate::messages::{Applicant, ReplacedNode, Welcome};
 use crate::meta_group::MetaGroup;
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// Admits nodes, on the leader of the meta group.
+/// Handles join requests on the leader of the meta group.
 pub(crate) struct Admission<'m> {
     pub context: &'m NodeContext,
     pub node: &'m Node,
@@ -44,7 +45,7 @@ pub(crate) struct Admission<'m> {
 }
 
 impl Admission<'_> {
-    /// Admits a new node. Asking twice returns the same id.
+    /// Adds a new node to the cluster. A repeated request returns the same node id.
     pub(crate) async fn admit(&self, applicant: &Applicant) -> Result<Welcome, NodeError> {
         check_authenticated(self.context)?;
         if let Some(topology) = self.knowledge.topology() {
@@ -64,7 +65,8 @@ impl Admission<'_> {
             if applicant.mode != topology.mode() {
                 return Err(NodeError::other_mode(topology.mode()));
             }
-            // Again, as an upgrade may have been finalized meanwhile.
+            // Check the version again, because an upgrade may have been finalized since the first
+            // check.
             applicant.newest_version.check_runs_in(topology.version())?;
             let known = find(topology);
             if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
@@ -95,7 +97,8 @@ impl Admission<'_> {
         Ok(Welcome { cluster, node: node.0, topology: topology.encode() })
     }
 
-    /// Fails if this node cannot connect to a new one: it would get replicas that never arrive.
+    /// Checks that this node can connect to the joining node, which would otherwise be assigned
+    /// replicas that it can never receive.
     async fn check_reachable(&self, peer: &str) -> Result<(), NodeError> {
         self.node.probe(peer).await.map_err(|error| {
         NodeError::Later(format!(
@@ -106,8 +109,9 @@ impl Admission<'_> {
     })
     }
 
-    /// Whether the node is silent, so that the cluster will give it up by itself. The new node may be the same host with a
-    /// new disk, just after the old process has ended: waits until the old node must have missed a heartbeat.
+    /// Returns whether `node` is unresponsive, so that the cluster will eventually declare it lost.
+    /// Waits long enough for it to miss a heartbeat, because the joining node may be the same host
+    /// with a new disk, started just after the old process exited.
     async fn will_be_lost(&self, node: NodeId) -> bool {
         if self.context.host.policy().lost_after.is_none() {
             return false;
@@ -133,7 +137,8 @@ impl Admission<'_> {
     ) -> Result<(), NodeError> {
         let ReplacedNode { node, incarnation, cluster, has_moved } = former;
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        // The applicant repeats its request if it has missed the answer.
+        // The applicant may already have been admitted, and be retrying because it missed the
+        // response.
         if topology.nodes().any(|it| it.incarnation == Incarnation(applicant.incarnation)) {
             return Ok(());
         }
@@ -150,8 +155,8 @@ impl Admission<'_> {
         if known.state == NodeState::Gone {
             return Ok(());
         }
-        // Decided on the newest topology, so that no other node leaves meanwhile that a shard
-        // needs.
+        // Decide against the latest topology, so that another node that a shard needs cannot leave
+        // concurrently.
         let decide = |topology: &Topology| {
             let known = self.knowledge.lock();
             if known.answers(node) {
@@ -167,7 +172,8 @@ impl Admission<'_> {
     }
 }
 
-/// Fails if the cluster has no secret, and clients were restricted after its start.
+/// Fails if client access has been restricted since startup, but nodes have neither a cluster
+/// secret nor TLS to authenticate each other.
 pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError> {
     let options = &context.options;
     if options.secret.is_empty() && options.tls.is_none() && context.host.restricts_clients() {
@@ -179,8 +185,8 @@ pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError
 }
 
 impl Known {
-    /// Whether every group goes on without a node and can create a new replica, for which it needs
-    /// an intact one. Nodes that are allowed to leave do not count.
+    /// Checks that, without `node`, every Raft group keeps a quorum and an intact replica to
+    /// rebuild from. Nodes that already have permission to leave are not counted.
     pub(crate) fn can_do_without(
         &self,
         topology: &Topology,
@@ -212,7 +218,8 @@ impl Known {
         Ok(())
     }
 
-    /// Whether a node was seen recently, even a removed one: as long as it runs, it votes.
+    /// Returns whether `node` has responded recently. This includes removed nodes, which keep
+    /// voting for as long as they run.
     fn answers(&self, node: NodeId) -> bool {
         let reachability = self.node_reachability.get(&node);
         let is_seen = !self.silent_nodes.contains(&node);
@@ -220,7 +227,8 @@ impl Known {
     }
 }
 
-/// All sets of voters that groups of a node may have now.
+/// Returns every voter set that contains `node` and may currently be in effect, together with its
+/// shard.
 fn electorates_with(topology: &Topology, node: NodeId) -> impl Iterator<Item = (ShardId, NodeSet)> {
     let all =
         topology.groups().flat_map(|(shard, group)| group.electorates().map(move |v| (shard, v)));
@@ -246,7 +254,8 @@ mod tests {
         }
     }
 
-    /// Five nodes, some of which answer. Shard 1 is on the given voters.
+    /// Builds a view of a five-node cluster in which only the `answering` nodes are reachable and
+    /// shard 1 has the given voters.
     fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> Known {
         let cluster = ClusterId(7);
         let shards = ShardCount::new(2).unwrap();
@@ -274,10 +283,12 @@ mod tests {
     #[test]
     fn a_node_is_removed_only_if_each_of_its_groups_keeps_a_majority() {
         outcome(1..=3, &[2, 3, 4]).unwrap();
-        // Three of five voters of the meta group answer, but only one of three of shard 1.
+        // The meta group has a quorum (three of five voters respond), but shard 1 does not (one of
+        // three).
         let error = outcome(1..=3, &[3, 4, 5]).unwrap_err();
         assert!(matches!(&error, NodeError::Later(why) if why.contains("shard 1 ")), "{error}");
-        // The node need not answer itself, and other shards do not matter.
+        // The node being removed need not respond, and shards that it does not replicate are
+        // irrelevant.
         outcome(2..=4, &[2, 3, 4]).unwrap();
         let error = outcome(1..=3, &[2, 3]).unwrap_err();
         assert!(matches!(&error, NodeError::Later(why) if why.contains("shard 0 ")), "{error}");
@@ -297,11 +308,13 @@ mod tests {
         let with_3_let_go = note(3, Some(Corruption::Goes));
         let error = can_do_without(&with_3_let_go, 1).unwrap_err();
         assert!(matches!(&error, NodeError::Later(why) if why.contains("shard 1 ")), "{error}");
-        // A node may ask twice, and one that shares no group with it may leave, too.
+        // A node may repeat its request to leave, and a node that shares no data shard with it may
+        // leave too.
         can_do_without(&with_3_let_go, 3).unwrap();
         can_do_without(&note(3, None), 1).unwrap();
         can_do_without(&note(5, Some(Corruption::Goes)), 1).unwrap();
-        // A node that waits still counts. One of the two others must be able to send a snapshot.
+        // A corrupt node that is still waiting to leave counts towards the quorum, but one of the
+        // two remaining replicas must be intact to send a snapshot.
         can_do_without(&note(3, Some(Corruption::Waits)), 1).unwrap();
         let error = can_do_without(&note(2, Some(Corruption::Waits)), 1).unwrap_err();
         assert!(error.to_string().contains("on corrupt nodes"), "{error}");
@@ -312,7 +325,7 @@ mod tests {
         let gone = |answering: &[u64]| {
             let mut known = known(1..=3, answering);
             let mut topology = Topology::clone(known.topology.as_ref().unwrap());
-            // A node that could take over any replica.
+            // Add a spare node that could take over any replica.
             topology.apply(&Change::AddNode(newcomer(6))).unwrap();
             for id in 1..=6 {
                 let state = if id == 1 { NodeState::Gone } else { NodeState::Active };
@@ -325,7 +338,7 @@ mod tests {
         let mut corrupt = gone(&[2, 3, 4, 5]);
         let mut topology = Topology::clone(corrupt.topology.as_ref().unwrap());
         topology.apply(&Change::note_corruption(NodeId(3), Some(Corruption::Waits))).unwrap();
-        // So node 3 may leave while node 1 is there.
+        // Node 3 may leave only while the removed node 1 is still responding.
         corrupt.node_reachability.insert(NodeId(1), Reachability::Lost);
         corrupt.can_do_without(&topology, NodeId(3)).unwrap();
         corrupt.silent_nodes.insert(NodeId(1));

@@ -38,7 +38,8 @@ use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::options::ClusterOptions;
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// The file that marks a directory to whose address a member has objected.
+/// Name of the marker file that records that the cluster has rejected this data directory at its
+/// new address.
 pub(crate) const UNCONFIRMED_MARK: &str = "cluster.unconfirmed";
 const MARK_TEXT: &str =
     "The cluster has not accepted this directory at its new address, so it may be a copy.\n";
@@ -46,14 +47,16 @@ const MARK_TEXT: &str =
 const CLAIM_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// How long the lookup of a host name may take.
 const LOOKUP_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// How long members must have objected before the directory is marked. They also object briefly to a
-/// node that has really moved, until its old process is overdue and their name lookups are current.
+/// How long members must keep rejecting an address claim before the directory is marked as
+/// unconfirmed. Even a node that has really moved is rejected briefly, until its old process times
+/// out and the members' name lookups return the new address.
 const LASTING_OBJECTION: Duration = Duration::from_secs(20);
-/// Delay before a waiting process repeats its claim.
+/// Delay before a process whose address has not been accepted resends its claim.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Claim {
-    /// Returns the claim of a process that listens at `peer`, and knows `topology`.
+    /// Builds the claim of a process that listens at `peer`, using `topology` to determine whether
+    /// its address has changed.
     pub(crate) fn of(identity: Identity, peer: SocketAddr, topology: Option<&Topology>) -> Claim {
         let recorded = topology.and_then(|topology| topology.node(identity.node));
         Claim {
@@ -66,7 +69,8 @@ impl Claim {
         }
     }
 
-    /// Returns the two commands that resolve an unconfirmed claim. `member` is a client address.
+    /// Returns a message that tells the operator which two commands can resolve an unconfirmed
+    /// claim. `member` is the client address of a cluster member.
     pub(crate) fn advice(&self, member: &str) -> String {
         let Claim { node, peer, .. } = self;
         format!(
@@ -76,12 +80,12 @@ impl Claim {
     }
 }
 
-/// Returns once this process may act as the node that its directory names. That is immediate unless
-/// the directory records another peer address.
+/// Waits until this process may act as the node recorded in its data directory. Returns immediately
+/// unless the directory records a different peer address.
 ///
 /// # Errors
-/// [`NodeError::Copied`] if the node is running elsewhere, and [`NodeError::Refused`] if it was
-/// removed from its cluster.
+/// Returns [`NodeError::Copied`] if the node is running elsewhere, and [`NodeError::Refused`] if it
+/// was removed from its cluster.
 pub(crate) async fn await_acceptance(
     options: &ClusterOptions,
     start: &Start,
@@ -105,13 +109,15 @@ pub(crate) async fn await_acceptance(
         let mut targets: BTreeSet<String> = others.map(|other| other.peer.to_string()).collect();
         let contacts = join_all(start.contacts().iter().map(|name| resolve(options, name))).await;
         targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
-        // The old address of a node that has moved often drops packets, so it gets less time.
+        // Use a shorter timeout for the old address, which often drops packets after a node has
+        // moved.
         let timeout = options.timing.of(FAILURE_TIMEOUT);
         let ask_original = tokio::time::timeout(timeout, ask(options, None, claim, &old_address));
         let (from_old_address, from_others) =
             join(ask_original, ask_all(options, claim, &targets)).await;
         let verdict = match from_old_address.ok().flatten() {
-            // The original outranks a member that accepts this process, which may be a copy too.
+            // A response from the original node overrides acceptance by another member, because
+            // that member may be a copy too.
             duplicate @ Some(Verdict::Duplicate { .. }) => duplicate,
             from_old_address => from_others.or(from_old_address),
         };
@@ -158,9 +164,9 @@ pub(crate) async fn await_acceptance(
     }
 }
 
-/// Sends a claim to all addresses concurrently, and returns as soon as a member accepts it. Otherwise
-/// all members get to see the claim, so that each can report it. The result is then the most conclusive
-/// objection, and among equal ones that from the lowest address, so that the advice stays the same.
+/// Sends a claim to all addresses concurrently, and returns as soon as a member accepts it.
+/// Otherwise waits for all members, so that each can report the claim, and returns the most
+/// conclusive rejection. Ties go to the lowest address, which keeps the logged advice stable.
 async fn ask_all(
     options: &ClusterOptions,
     claim: Claim,
@@ -228,8 +234,8 @@ async fn send(
     }
 }
 
-/// Returns the addresses to which a `host:port` name resolves, and none if the lookup fails. A name
-/// may have several, as that of a headless Kubernetes service does.
+/// Resolves a `host:port` name, returning an empty list if the lookup fails. A name may have
+/// several addresses, as a headless Kubernetes service does.
 pub(crate) async fn resolve(options: &ClusterOptions, name: &str) -> Vec<SocketAddr> {
     #[cfg(feature = "simulated-cluster")]
     if options.simulated.is_some() {

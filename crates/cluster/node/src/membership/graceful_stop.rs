@@ -1,10 +1,14 @@
-//! A node that is asked to stop first waits for the copies that must replace it.
+//! Delays a graceful shutdown until the other replicas can form a quorum without this node.
 //!
-//! It judges them as the status does, but by fresh reports of the leaders. They must also have all
-//! entries that were committed at the request: a burst of writes takes seconds to show as a delay.
-//! Meanwhile the leaders [slow writes down](Group::announce_stop), so that these copies gain on them.
+//! If a follower is lagging, stopping an up-to-date node can stall writes until that follower has
+//! caught up. The stopping node therefore evaluates the other replicas by the same rules as the
+//! cluster status, but with fresh reports from the leaders. The replicas must also have every entry
+//! that was committed when shutdown was requested, because a burst of writes takes seconds to show
+//! up as replication delay. During the wait, the leaders [throttle writes](Group::announce_stop) so
+//! that the lagging replicas can catch up.
 //!
-//! It waits only for copies that run. Otherwise no cluster could be stopped as a whole.
+//! The node waits only for replicas that are running. Otherwise it would be impossible to shut down
+//! a whole cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,23 +27,26 @@ use crate::peers::Peers;
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// The service file and the chart give a stop two minutes more.
+/// Maximum time that shutdown waits for other replicas. The systemd unit and the Helm chart allow
+/// two minutes more than this.
 const MAX_WAIT: Duration = Duration::from_secs(300);
-/// How long the stop waits for a node that may hang.
+/// Timeout for requests sent during shutdown, in case the other node is hung.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between two checks doubles from the first to the last.
+/// Initial interval between checks of the other replicas. It doubles after each check, up to
+/// `LAST_INTERVAL`.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 const LAST_INTERVAL: Duration = Duration::from_millis(500);
-/// A longer wait is logged. From then on it outlasts an election or a silence of this length.
+/// Shutdown delay after which a warning is logged. From then on, the wait also continues through an
+/// election or a loss of contact of up to this duration.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The other copies of a shard.
+/// Whether the other replicas of a shard can form a quorum without this node.
 enum Others {
-    /// They are a majority that can serve.
+    /// The other replicas form a quorum that can serve requests.
     Ready,
-    /// They will be one when this node has caught up.
+    /// The other replicas will form a quorum once the given node has caught up.
     CatchingUp(NodeId),
-    /// Too few of them answer, or the leader does not.
+    /// The leader does not respond, or too few replicas do.
     Absent,
 }
 
@@ -62,10 +69,11 @@ impl GracefulStop {
         }
     }
 
-    /// Waits while the stop of this node would halt the writes of a shard until another node has
-    /// caught up, but at most for some minutes.
+    /// Waits, for at most `MAX_WAIT`, as long as stopping this node would stall writes to a shard
+    /// until a lagging replica has caught up.
     pub(crate) async fn await_other_copies(self: &Arc<Self>) {
-        // During a long wait for one shard, the copies of another may fall behind.
+        // Check all shards again after a long wait for one, because the replicas of another may
+        // have fallen behind.
         let waiting = async { while await_groups(self).await {} };
         if timeout(MAX_WAIT, waiting).await.is_err() {
             tracing::warn!(
@@ -75,7 +83,8 @@ impl GracefulStop {
     }
 }
 
-/// Returns whether a copy has delayed the stop for long.
+/// Waits for the other replicas of every local Raft group. Returns whether any of them delayed
+/// shutdown beyond `GRACE_PERIOD`.
 async fn await_groups(stop: &Arc<GracefulStop>) -> bool {
     let groups = stop.node.groups().into_iter();
     let waits: Vec<_> = groups.map(|group| spawn(await_group(Arc::clone(stop), group))).collect();
@@ -104,7 +113,8 @@ async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
                 }
             }
             Others::Absent if last_needed.is_some_and(|at| at.elapsed() < GRACE_PERIOD) => {}
-            // The request may have come during an election.
+            // Keep waiting briefly, because shutdown may have been requested during a leader
+            // election.
             Others::Absent if begun.elapsed() < GRACE_PERIOD && is_another_behind(&stop) => {}
             Others::Ready | Others::Absent => break,
         }
@@ -119,7 +129,8 @@ fn is_another_behind(stop: &GracefulStop) -> bool {
     stop.knowledge.lock().summary.behind.iter().any(|node| *node != own)
 }
 
-/// A copy is ready only with the entry `goal`.
+/// Determines whether the other replicas of `group` form a quorum. A replica counts as ready only
+/// once it has reached log index `goal`.
 async fn others(stop: &GracefulStop, group: &Group, goal: Option<u64>) -> Others {
     let Some(led) = report(stop, group).await else { return Others::Absent };
     let mut ready = 0;
@@ -154,7 +165,8 @@ async fn report(stop: &GracefulStop, group: &Group) -> Option<LeaderReport> {
     }
 }
 
-/// Asks the node. One that has just stopped is not silent yet, and one behind a narrow link may be.
+/// Returns whether `node` is healthy enough to catch up on `shard`. The node is asked directly,
+/// because one that has just stopped has not timed out yet, while one on a slow link may have.
 async fn can_catch_up(stop: &GracefulStop, node: NodeId, shard: ShardId) -> bool {
     match ask(stop, node, &PeerRequest::Health).await {
         Some(PeerResponse::Health(health)) => {
@@ -163,7 +175,8 @@ async fn can_catch_up(stop: &GracefulStop, node: NodeId, shard: ShardId) -> bool
                 && !health.has_stopped_replicas
                 && !health.blocked.contains(&shard.0)
         }
-        // A congested link may delay the answer.
+        // Fall back on the last known state, because a congested link may have delayed the
+        // response.
         _ => stop.knowledge.lock().summary.behind.contains(&node.0),
     }
 }

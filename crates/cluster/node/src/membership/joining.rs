@@ -1,4 +1,5 @@
-//! Joining: a new node asks to be admitted.
+//! The new node's side of joining a cluster: it contacts existing members until one of them admits
+//! it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,16 +22,18 @@ use crate::options::ClusterOptions;
 
 /// How long a member may take to admit a node.
 const JOIN_TIMEOUT: Timeout = Timeout::from_secs(10);
-/// Delay before the next member is asked.
+/// Delay after a failed join attempt before the next member is contacted.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Most error texts that are remembered, so that each is logged once.
+/// Maximum number of distinct error messages that are remembered to avoid logging them repeatedly.
 const MAX_REMEMBERED: usize = 16;
 
-/// The peer addresses to ask, in turn. More may be added meanwhile.
+/// The peer addresses that receive join requests in round-robin order. Addresses can be added while
+/// a join is in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Contacts(Mutex<Vec<String>>);
 
-/// Whether there were addresses before.
+/// Indicates whether a newly added contact address is the first one, or the list already had
+/// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Already,
@@ -38,7 +41,8 @@ pub(crate) enum Asked {
 }
 
 impl Contacts {
-    /// Adds an address.
+    /// Adds a contact address unless it is already listed, and reports whether the list was empty
+    /// before.
     pub fn add(&self, address: String) -> Asked {
         let mut contacts = self.0.lock();
         let asked = if contacts.is_empty() { Asked::First } else { Asked::Already };
@@ -48,7 +52,7 @@ impl Contacts {
         asked
     }
 
-    /// The address for this attempt, if there is any.
+    /// Returns the address to contact on attempt number `turn`, or `None` if the list is empty.
     fn at(&self, turn: usize) -> Option<String> {
         let contacts = self.0.lock();
         contacts.get(turn % contacts.len().max(1)).cloned()
@@ -61,10 +65,10 @@ impl From<Vec<String>> for Contacts {
     }
 }
 
-/// Asks `members` in turn until one admits the node.
+/// Sends join requests to `members` in turn until one admits this node.
 ///
 /// # Errors
-/// Why the cluster refuses for good.
+/// Fails if the cluster rejects the node permanently.
 pub(crate) async fn ask(
     options: &ClusterOptions,
     incarnation: Incarnation,
@@ -79,9 +83,9 @@ pub(crate) async fn ask(
     asked
 }
 
-/// Lets members check that they can connect to this process, and reports its `state` to other
-/// processes without a cluster. `None` if the address cannot be used now: the node reports that when
-/// it starts.
+/// Starts a listener that lets members verify connectivity to this process, and that reports
+/// `state` to other processes without a cluster. Returns `None` if the peer address is unusable,
+/// which the node reports as an error when it starts.
 pub(crate) async fn listen(
     options: &ClusterOptions,
     incarnation: Incarnation,
@@ -102,10 +106,12 @@ pub(crate) async fn listen(
     started.inspect_err(|error| tracing::warn!(%error, "cannot use the peer address")).ok()
 }
 
-/// Listens for a process that has no cluster and no address to ask. If it is a former node that has
-/// lost its volume, its cluster can then distinguish it from a process that is not running.
+/// Starts a probe listener in a process that has neither a cluster nor a contact address. If the
+/// process is a former node that lost its volume, this lets its cluster distinguish it from one
+/// that is not running.
 pub(crate) async fn listen_until_met(options: &ClusterOptions) -> Option<ProbeListener> {
-    // The process has no identity yet. Its empty list keeps any other process from founding with it.
+    // This process has no identity yet. Reporting an empty `join` list prevents other processes
+    // from bootstrapping a cluster with it.
     let state = WaitingNode {
         incarnation: 0,
         client: options.client.to_string(),
@@ -122,15 +128,16 @@ pub(crate) async fn ask_all(
     members: &Contacts,
     listens: bool,
 ) -> Result<Welcome, NodeError> {
-    // A peer with a wrong certificate causes two different errors in turn.
+    // Remember more than the last logged error, because a peer with a wrong certificate alternates
+    // between two errors.
     let mut said = BTreeSet::new();
     for turn in 0.. {
         let Some(member) = members.at(turn) else { break };
         let error = match ask_once(options, (incarnation, replaces), &member, listens).await {
             Ok(welcome) => return Ok(welcome),
             Err(error @ NodeError::Refused(_)) => return Err(error),
-            // A former node may know addresses that belong to another cluster by now, with another
-            // secret.
+            // A rejected connection is fatal only for a brand-new node. A former node may remember
+            // addresses that now belong to another cluster with a different secret.
             Err(error @ NodeError::Replication(Error::Refused(_))) if replaces.is_none() => {
                 return Err(error);
             }
@@ -173,7 +180,7 @@ async fn ask_once(
     }
 }
 
-/// Sends a request to a member, as a process that is not a node yet.
+/// Sends a request to a member without identifying the sender as a node of the cluster.
 pub(crate) async fn say(
     options: &ClusterOptions,
     incarnation: Incarnation,
@@ -202,7 +209,8 @@ pub(crate) async fn say_as(
     introduced.map(|(_, answer)| answer)
 }
 
-/// How a process that is not a node yet introduces itself.
+/// Builds the credentials and connection parameters that a process uses before it has joined a
+/// cluster.
 pub(crate) fn join_request(
     options: &ClusterOptions,
     incarnation: Incarnation,
@@ -236,7 +244,7 @@ pub(crate) async fn once_there_is_room<T>(
     }
 }
 
-/// Writes the files of a node that was admitted.
+/// Writes the saved topology and the identity file of a newly admitted node.
 pub(crate) fn write_files(
     data_dir: &DataDir,
     incarnation: Incarnation,
@@ -249,15 +257,16 @@ pub(crate) fn write_files(
     let replicas = StoreContent::Nothing;
     let identity_file =
         IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } };
-    // First, so that a member always knows where the other nodes are.
+    // Write the topology before the identity file, so that a member always knows the addresses of
+    // the other nodes.
     saved_topology::write(data_dir, &topology);
     identity_file.write(data_dir)?;
     tracing::info!(%cluster, %node, "joined the cluster");
     Ok((identity_file, topology))
 }
 
-/// The peer addresses to ask: all other known nodes, then the operator's addresses, as all of them
-/// may have moved.
+/// Returns the peer addresses to send join requests to: all other known nodes, followed by the
+/// configured contacts in case all nodes have moved.
 pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
     let others = known.nodes().filter(|other| other.id != node);
     let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();

@@ -1,15 +1,15 @@
-//! How nodes come to belong to a cluster, and how they leave it.
+//! Cluster membership: how nodes join a cluster, change their address and leave.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `joining.rs` | a new node asks to be admitted |
-//! | `waiting.rs` | a node without a cluster waits until it is admitted, or may found one by `CLUSTER INIT` |
-//! | `admission.rs` | the leader of the meta group admits new nodes, and nodes that replace a corrupt one |
-//! | `addresses.rs` | a member decides whether a process at a new address is the node that it claims to be |
-//! | `claims.rs` | a process at a new address asks the members to accept it, and waits until they do |
-//! | `removal.rs` | draining and removing nodes |
-//! | `accidental_cluster.rs` | detects a node that founded a cluster by mistake |
-//! | `graceful_stop.rs` | a node that is asked to stop waits for the copies that must replace it |
+//! | `joining.rs` | sends the join request of a new node |
+//! | `waiting.rs` | keeps a node without a cluster waiting until it is admitted, or bootstraps one with `CLUSTER INIT` |
+//! | `admission.rs` | admits new nodes and replacements for corrupt nodes, on the leader of the meta group |
+//! | `addresses.rs` | decides whether a process at a new address is the node that it claims to be |
+//! | `claims.rs` | asks the members to accept this process at a new address, and waits until they do |
+//! | `removal.rs` | drains and removes nodes |
+//! | `accidental_cluster.rs` | detects a node that bootstrapped a cluster by mistake |
+//! | `graceful_stop.rs` | delays shutdown until the other replicas have caught up |
 
 pub(crate) mod accidental_cluster;
 pub(crate) mod addresses;

@@ -1,12 +1,12 @@
-//! Draining a node: its replicas and leaderships move elsewhere. Removing a node: it is drained,
-//! and then forgotten.
+//! Drains and removes nodes. Draining moves a node's replicas and leaderships to other nodes, and
+//! removal then deletes the drained node from the topology.
 
 use aryavarth_topology::{Change, NodeId, NodeState, Topology, check_drain};
 
 use crate::error::NodeError;
 use crate::meta_group::MetaGroup;
 
-/// Whether a drain may leave shards with fewer copies.
+/// Whether draining a node may reduce the number of replicas of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Copies {
     Keep,
@@ -31,7 +31,8 @@ pub(crate) async fn remove(
 /// Moves all replicas off a node, unless it is already drained or removed.
 pub(crate) async fn drain(meta: &MetaGroup, node: u64, copies: Copies) -> Result<(), NodeError> {
     let node = NodeId(node);
-    // Decided on the newest topology: of two concurrent drains, the second must see the first.
+    // Decide against the latest topology, so that the second of two concurrent drains sees the
+    // first.
     let decide = |topology: &Topology| {
         let known = topology.node(node);
         let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;

@@ -1,4 +1,5 @@
-//! A node without a cluster waits until a member admits it, or until an operator lets it found one.
+//! Keeps a node without a cluster waiting until a member admits it, or until an operator tells it
+//! to bootstrap a cluster.
 //!
 //! ```text
 //!  asks the listed nodes in turn ─ admitted ─────────────────────────────────────────▶ joins
@@ -7,10 +8,13 @@
 //! ```
 //!
 //! # Invariant
-//! Of the nodes of one list, at most one founds a cluster. A node announces it before it asks, and
-//! from then on never answers that it only waits, unless it was refused. So of two nodes, the one
-//! that announces later finds that the other one founds, has a cluster, or does not answer. A crash
-//! before the identity file is written has founded nothing; after it, the node no longer waits.
+//! Among the nodes that share a `join` list, at most one bootstraps a cluster. A node announces its
+//! intent before it queries the others, and never again reports that it is merely waiting unless
+//! its attempt was rejected. If two nodes try concurrently, the one that announces later therefore
+//! finds that the other is bootstrapping, already has a cluster, or does not respond.
+//!
+//! The identity file is the commit point. A crash before it is written leaves no cluster behind,
+//! and after it is written the node no longer waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,12 +32,13 @@ use crate::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, decode, e
 use crate::options::ClusterOptions;
 use crate::tasks::spawn;
 
-/// How long a listed node may take to answer, and a rival to withdraw.
+/// How long to wait for a node in the `join` list to respond, or for a competing bootstrap attempt
+/// to be withdrawn.
 const TIMEOUT: Timeout = Timeout::from_secs(4);
-/// Delay before the nodes are asked again whether a rival has withdrawn.
+/// Delay between checks of whether a competing node has withdrawn its bootstrap attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// An operator's request to found a cluster.
+/// An operator's `CLUSTER INIT` request to bootstrap a cluster.
 pub(crate) struct InitRequest {
     pub shards: Sharding,
     pub factor: ReplicationFactor,
@@ -45,11 +50,11 @@ pub(crate) enum EndOfWait {
     MayFound(InitRequest),
 }
 
-/// The task of a node that has no cluster.
+/// The task that runs on a node until it has joined a cluster or is allowed to bootstrap one.
 pub(crate) struct Waiter<'n> {
     options: &'n ClusterOptions,
     contacts: &'n Contacts,
-    /// What this node reports to the others.
+    /// The bootstrap state that this node reports to other waiting nodes.
     state: Arc<Mutex<WaitingNode>>,
 }
 
@@ -62,10 +67,11 @@ impl<'n> Waiter<'n> {
         Waiter { options, contacts, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Returns when the peer address is free for the node.
+    /// Waits until this node is admitted or may bootstrap a cluster. The probe listener is stopped
+    /// before returning, so that the node can bind the peer address.
     ///
     /// # Errors
-    /// Why a cluster refuses the node for good.
+    /// Fails if a cluster rejects the node permanently.
     pub(crate) async fn run(
         self,
         mut requests: mpsc::Receiver<InitRequest>,
@@ -79,7 +85,8 @@ impl<'n> Waiter<'n> {
         let end = {
             let admitted = async {
                 if has_keys {
-                    // The keys of a cluster would replace them.
+                    // A node that already stores keys never asks to join, because the cluster's
+                    // data would replace them.
                     std::future::pending::<()>().await;
                 }
                 joining::ask_all(self.options, (incarnation, None), self.contacts, listens).await
@@ -97,7 +104,7 @@ impl<'n> Waiter<'n> {
                 };
                 self.state.lock().is_founding = false;
                 tracing::warn!(%refusal, "cluster bootstrap rejected");
-                // The operator may be gone.
+                // The operator's client may have disconnected, so a send error is ignored.
                 let _ = request.outcome.send(Err(refusal));
             }
         };
@@ -107,8 +114,8 @@ impl<'n> Waiter<'n> {
         end
     }
 
-    /// Whether this node may found the cluster. Of two nodes that try at once, the one with the
-    /// higher incarnation withdraws, and the other one waits for that.
+    /// Checks that this node may bootstrap the cluster. If two nodes try concurrently, the one with
+    /// the higher incarnation withdraws, and the other waits for it to do so.
     async fn check_listed_nodes(&self) -> Result<(), NodeError> {
         let own = self.state.lock().clone();
         let deadline = Instant::now() + self.options.timing.of(TIMEOUT);
@@ -124,7 +131,8 @@ impl<'n> Waiter<'n> {
         }
     }
 
-    /// Asks this node, too: only its answer shows which of the addresses is its own.
+    /// Queries the state of every node in the `join` list. That includes this node, because only
+    /// the response reveals which address is its own.
     async fn ask_listed_nodes(&self, own: &WaitingNode) -> BTreeMap<String, Answer> {
         let ask = |address: &String| {
             let from = joining::join_request(self.options, Incarnation(own.incarnation), TIMEOUT);
@@ -155,10 +163,11 @@ enum Answer {
     Failed(String),
 }
 
-/// The other founding node with the lowest incarnation, and its address.
+/// Returns the address and state of the competing node with the lowest incarnation, if any other
+/// node is trying to bootstrap.
 ///
 /// # Errors
-/// Why `own` must not found a cluster, even without a rival.
+/// Fails if `own` must not bootstrap a cluster even without competition.
 fn first_rival<'a>(
     own: &WaitingNode,
     answers: &'a BTreeMap<String, Answer>,
@@ -227,7 +236,7 @@ mod tests {
         }
     }
 
-    /// What the node at "b" decides, given the answer of "c".
+    /// Returns the bootstrap decision of the node at "b", given the response from "c".
     fn decide(own: &WaitingNode, third: Answer) -> String {
         let founding = WaitingNode { is_founding: true, ..node(2) };
         let answers = [Answer::Waiting(node(1)), Answer::Waiting(founding), third];

@@ -1,17 +1,17 @@
-//! The request with which a process asks to be accepted at a peer address, and the answers to it.
+//! Messages with which a process asks the cluster to accept it at a peer address.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The statement of a process that it is a certain node, and listens at a certain address.
+/// A process's assertion that it is a particular node and listens at a particular peer address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     pub cluster: u64,
     pub node: u64,
     pub incarnation: u64,
     pub peer: SocketAddr,
-    /// Whether the directory of the process records another address for the node.
+    /// Whether the process's data directory records a different address for the node.
     pub has_moved: bool,
 }
 
@@ -29,7 +29,7 @@ pub enum Verdict {
         /// The client address of the member, at which an operator can confirm the claim.
         member: String,
     },
-    /// The member is itself the node that the process claims to be.
+    /// The responding member is itself the node that the process claims to be.
     Duplicate {
         /// The peer address of the member.
         running_at: String,

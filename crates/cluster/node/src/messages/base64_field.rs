@@ -1,4 +1,5 @@
-//! Optional bytes as Base64 in JSON. As a list of numbers, a large topology is slow to send.
+//! Serializes an optional byte field as a Base64 string, because a large topology would be slow to
+//! send as a JSON array of numbers.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::Error;

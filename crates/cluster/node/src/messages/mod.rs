@@ -1,4 +1,5 @@
-//! Requests between nodes, and their responses. Raft has its own messages.
+//! The requests and responses that nodes exchange, apart from Raft's own messages. The first byte
+//! of a message identifies its format:
 //!
 //! ```text
 //!  'J' then JSON            requests and responses of nodes
@@ -6,15 +7,17 @@
 //!  'P' then JSON, records   comparison and repair of replicas (`repair/messages.rs`)
 //! ```
 //!
-//! The response to forwarded requests is their replies; or [`PeerResponse::Later`], if they had no
-//! effect and may be sent again. No reply begins with 'J'.
+//! The response to forwarded client requests is either their replies, or [`PeerResponse::Later`] if
+//! they had no effect and can be retried. The two cannot be confused, because no RESP reply begins
+//! with 'J'.
 //!
-//! Compatibility: fields are only ever added, each with `serde(default)`. A node refuses a
-//! request that it does not know. Names on the wire never change: hence `rename`. What an older node
-//! would misunderstand needs a new [`ClusterVersion`].
+//! To keep releases compatible, fields are only ever added, each with `serde(default)`, and a node
+//! rejects requests that it does not recognize. Serialized names never change, which is why some
+//! items have a `rename` attribute. Any change that an older node would misinterpret requires a new
+//! [`ClusterVersion`].
 //!
-//! A message may arrive late, twice, or not at all. So a request contains everything it depends on:
-//! the term of the sender, the term and the membership of the group, the epoch of the topology.
+//! Messages can be delayed, duplicated or lost. A request therefore carries all the state that it
+//! depends on: the sender's term, the group's term and membership, and the topology epoch.
 
 pub(crate) mod addresses;
 mod base64_field;
@@ -35,59 +38,66 @@ use crate::error::NodeError;
 use crate::shared_clock::ClockReading;
 use crate::status::{Cause, Missing, Summary};
 
-/// The first byte of requests and responses of nodes.
+/// The tag byte that starts every JSON control message between nodes.
 const CONTROL: u8 = b'J';
-/// The first byte of forwarded client requests.
+/// The tag byte that starts a message containing forwarded client requests.
 pub const CLIENT_REQUESTS: u8 = b'R';
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// A new node asks to be admitted.
+    /// Asks the cluster to admit a new node.
     Join(Applicant),
     #[serde(rename = "Pulse")]
     Heartbeat(Box<Heartbeat>),
-    /// The leader of the meta group orders the leader of a shard to do something.
+    /// A placement order from the leader of the meta group to the leader of a shard.
     Act(Order),
-    /// Asks whether the node has a group for this shard, and will keep it.
+    /// Asks a node to confirm that it has created a Raft group for the shard and will not drop it.
     Prepare {
         shard: u16,
-        /// The epoch of a topology in which the node holds a replica.
+        /// The epoch of a topology that assigns a replica of the shard to the receiving node.
         epoch: u64,
     },
     /// Asks the leader of a shard for the members of its group.
     Members(u16),
-    /// Asks the leader of a shard for the last entry that may have been acknowledged.
+    /// Asks the leader of a shard for the index of the last log entry that may have been
+    /// acknowledged to a client.
     ReadIndex(u16),
-    /// Asks a voter of the meta group for all that it knows.
+    /// Asks a voter of the meta group for its complete view of the cluster.
     Overview,
-    /// An operator's request, to the leader of the meta group.
+    /// Forwards an operator's request to the leader of the meta group.
     Admin(AdminRequest),
-    /// A node with corrupt keys asks whether it may leave and be replaced. To the leader of the
-    /// meta group.
+    /// Sent by a node with corrupt keys to ask the leader of the meta group for permission to leave
+    /// and be replaced.
     MayGo,
-    /// A node that was allowed to leave stays. To the leader of the meta group.
+    /// Tells the leader of the meta group that a node that had permission to leave is staying after
+    /// all.
     Stays,
-    /// Asks whether the node is fit to lead.
+    /// Asks whether the receiving node is healthy enough to become a leader.
     Health,
-    /// Asks how far the log of a node had come. The node itself asks, before it starts.
+    /// Asks how far the given node's log is known to have been synced. A node sends this about
+    /// itself before it starts.
     Progress(u64),
-    /// Asks whether a process still waits for a cluster. A process that is about to found one asks.
+    /// Asks whether a process is still waiting for a cluster. Sent by a process that is about to
+    /// bootstrap one.
     Waiting,
-    /// Asks for the settings and users that are in force on the node.
+    /// Asks for the settings and users that are currently in effect on the receiving node.
     Profile,
-    /// Asks a node to make its directory refuse releases before this cluster version.
+    /// Asks a node to mark its data directory so that releases older than this cluster version
+    /// refuse to open it.
     RequireVersion(ClusterVersion),
-    /// Gives a node a committed topology, encoded. It answers when the topology is in force.
+    /// Delivers a committed topology in encoded form. The receiver responds once it has applied the
+    /// topology.
     Adopt(Vec<u8>),
-    /// A step of the recovery of groups without a majority.
+    /// One step in the recovery of Raft groups that have lost their quorum.
     Recovery(recovery::Request),
-    /// Ends a node without which the cluster was recovered.
+    /// Tells a node to shut down because the cluster was recovered without it.
     Recovered(recovery::Notice),
-    /// Asks for the measurements and events of the node's console, from this second since 1970 on.
+    /// Asks for the metrics and events that the node's console has recorded since the given Unix
+    /// timestamp, in seconds.
     Measurements(u64),
     /// Asks a member to accept the sender as a node at a given address.
     Claim(addresses::Claim),
-    /// Passes on the confirmation of an operator that a node now has this peer address.
+    /// Relays an operator's confirmation that `node` has moved to the address `peer`.
     ConfirmAddress { node: u64, peer: std::net::SocketAddr },
 }
 
@@ -104,20 +114,20 @@ pub enum PeerResponse {
     Waiting(WaitingNode),
     Profile(Profile),
     Survivor(Box<recovery::Survivor>),
-    /// The peer addresses of further nodes that must learn of a recovery.
+    /// The peer addresses of additional nodes that must be notified of a recovery.
     Addresses(BTreeSet<String>),
-    /// The answer to a heartbeat: the cluster was recovered without its sender.
+    /// Tells the sender of a heartbeat that the cluster was recovered without it.
     Excluded,
     Measurements(Option<String>),
     Verdict(addresses::Verdict),
-    /// Refused for good.
+    /// The request was rejected permanently, for the given reason.
     Refused(String),
-    /// Not now, or not by this node. Retry.
+    /// The request cannot be handled right now, or not by this node, and should be retried.
     Later(String),
 }
 
 impl PeerResponse {
-    /// The error for a response that is not the expected one.
+    /// Converts a rejection or an unexpected response into an error.
     pub fn refusal(self) -> NodeError {
         match self {
             PeerResponse::Refused(why) => NodeError::Refused(why),
@@ -130,36 +140,38 @@ impl PeerResponse {
 /// A new node that asks to be admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
-    /// The incarnation of its directory.
+    /// The incarnation number that identifies the joining node's data directory.
     pub incarnation: u64,
-    /// Its address for clients.
+    /// The address at which clients reach the joining node.
     pub client: String,
-    /// Its address for other nodes.
+    /// The address at which other nodes reach the joining node.
     pub peer: String,
-    /// Its failure domain.
+    /// The failure domain of the joining node.
     pub zone: Option<String>,
     /// The corrupt node that this one replaces.
     pub replaces: Option<ReplacedNode>,
-    /// Whether it accepts connections at `peer` already, so that a member can check that.
+    /// Whether the joining node is already listening at `peer`, so that a member can verify
+    /// connectivity.
     pub listens: bool,
-    /// How its clients see the cluster.
+    /// Whether the joining node presents the cluster to clients as sharded or as a single
+    /// replicated server.
     pub mode: aryavarth_topology::Mode,
-    /// The cluster version of its release.
+    /// The newest cluster version that the joining node's release supports.
     pub newest_version: ClusterVersion,
 }
 
-/// A process that belongs to no cluster yet.
+/// The state reported by a process that does not belong to a cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingNode {
-    /// The incarnation of its directory.
+    /// The incarnation number that identifies the waiting node's data directory.
     pub incarnation: u64,
-    /// Its address for clients.
+    /// The address at which clients reach the waiting node.
     pub client: String,
-    /// The peer addresses of all nodes, as its settings list them.
+    /// The peer addresses in the waiting node's `join` setting.
     pub listed: BTreeSet<String>,
-    /// Whether its store has keys of a standalone server.
+    /// Whether the node's store contains keys from running as a standalone server.
     pub has_keys: bool,
-    /// Whether it is about to found a cluster.
+    /// Whether the node is about to bootstrap a cluster.
     pub is_founding: bool,
 }
 
@@ -167,56 +179,62 @@ pub struct WaitingNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedNode {
     pub node: u64,
-    /// The incarnation of its directory.
+    /// The incarnation number that identifies the corrupt node's data directory.
     pub incarnation: u64,
     pub cluster: u64,
-    /// Whether its directory records another peer address than that of the applicant.
+    /// Whether the corrupt node's directory records a peer address different from the one that its
+    /// replacement uses.
     #[serde(default)]
     pub has_moved: bool,
 }
 
-/// What an admitted node needs to start.
+/// The response to a successful join request, with the identity and topology that the new node
+/// needs to start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Welcome {
     pub cluster: u64,
     pub node: u64,
-    /// Encoded.
+    /// The current cluster topology in encoded form.
     pub topology: Vec<u8>,
 }
 
-/// What decides whether a node may lead, apart from its replicas.
+/// The node-level conditions that determine whether a node is eligible for leadership, regardless
+/// of how current its replicas are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
-    /// Whether the node is about to stop.
+    /// Whether the node is about to shut down.
     pub leaving: bool,
-    /// Whether its disk is full.
+    /// Whether the node's disk is full.
     pub disk_full: bool,
-    /// Whether its clock differs from the majority's.
+    /// Whether the node's clock disagrees with the clocks of the majority.
     pub clock_wrong: bool,
-    /// Also true while that is in doubt.
+    /// Whether the node's network is known or suspected to drop large packets.
     pub loses_large_packets: bool,
     pub has_stopped_replicas: bool,
-    /// Shards with an entry that the node cannot apply, or with an odd replica.
+    /// The shards for which the node cannot apply a log entry, or whose local replica has diverged
+    /// from the majority.
     pub blocked: BTreeSet<u16>,
-    /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
+    /// The sync latency of the node's log in milliseconds, or 0 if its disk is not slow.
     pub slow_sync_ms: u64,
-    /// The cause, while the node is stalled.
+    /// The activity in which the node is stuck, if it is stalled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<Activity>,
     #[serde(skip_serializing_if = "SearchState::is_ready")]
     pub search: SearchState,
 }
 
-/// Whether a node could answer searches. The best state for a leader is first.
+/// Whether a node is able to serve searches. The variants are ordered from most to least suitable
+/// for a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SearchState {
-    /// Also if no index is defined.
+    /// All search indexes are ready, or none is defined.
     #[default]
     Ready,
-    /// A search would wait for an index.
+    /// An index is still being built, so a search would have to wait.
     Building,
-    /// A search would fail: indexing is off, or an index lacks memory or has failed.
+    /// A search would fail, because indexing is disabled, or an index has run out of memory or
+    /// failed.
     Unavailable,
 }
 
@@ -226,93 +244,103 @@ impl SearchState {
     }
 }
 
-/// The state of a node.
+/// A node's periodic report of its own state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Heartbeat {
-    /// A random number for the process: two processes may use copies of one directory.
+    /// A random id of the sending process, which distinguishes processes that run on copies of the
+    /// same data directory.
     pub run: u64,
-    /// Increases with each heartbeat of the process.
+    /// A sequence number that increases with each heartbeat that the process sends.
     pub number: u64,
-    /// Whether the node is about to stop. It gets no new replicas or leaderships.
+    /// Whether the sender is about to shut down, in which case it is assigned no new replicas or
+    /// leaderships.
     pub leaving: bool,
-    /// Its address for clients.
+    /// The address at which clients reach the sender.
     pub client: String,
-    /// Its address for other nodes.
+    /// The address at which other nodes reach the sender.
     pub peer: String,
-    /// The address of its Sentinel port.
+    /// The address of the sender's Sentinel port, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sentinel: Option<String>,
-    /// Its failure domain.
+    /// The sender's failure domain.
     pub zone: Option<String>,
-    /// Its release.
+    /// The software version that the sender is running.
     pub version: String,
-    /// The epoch of the topology that it knows; 0 for none.
+    /// The epoch of the sender's topology, or 0 if it has none.
     pub epoch: u64,
     pub digests: Option<Digests>,
-    /// Whether the leader of the meta group has just answered it. Other voters then send no topology.
+    /// Whether the leader of the meta group has recently responded to the sender. If so, other
+    /// voters omit the topology from their responses.
     pub reaches_meta_leader: bool,
-    /// The groups that it leads.
+    /// A report for each Raft group that the sender leads.
     pub led: Vec<LeaderReport>,
-    /// If present, `led` is left out: it is the same as in the heartbeat with this number.
+    /// If set, `led` is omitted because it is unchanged since the heartbeat with this sequence
+    /// number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub led_as_in: Option<u64>,
-    /// Shards that it should not lead: it cannot apply an entry, or its replica is odd.
+    /// The shards that the sender should not lead, because it cannot apply a log entry or its
+    /// replica has diverged from the majority.
     pub blocked: BTreeSet<u16>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub differences: BTreeMap<u16, Difference>,
-    /// Whether it has corrupt records for which no replica has provided an intact one.
+    /// Whether the sender has corrupt records for which no replica has provided an intact copy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_corrupt_records: bool,
-    /// Whether its disk is full.
+    /// Whether the sender's disk is full.
     pub disk_full: bool,
-    /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
+    /// The sync latency of the sender's log in milliseconds, or 0 if its disk is not slow.
     pub slow_sync_ms: u64,
-    /// The cause, while the node is stalled.
+    /// The activity in which the sender is stuck, if it is stalled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<Activity>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub loses_large_packets: bool,
     #[serde(skip_serializing_if = "SearchState::is_ready")]
     pub search: SearchState,
-    /// From a voter of the meta group: nodes whose heartbeats it asks for.
+    /// The nodes whose heartbeats are overdue at the sender, which asks the receiver to relay them.
+    /// Only set by voters of the meta group.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub overdue: BTreeSet<u64>,
-    /// Those of them that it knows to be running, though their heartbeats do not reach it.
+    /// The nodes in `overdue` that the sender knows to be running, although their heartbeats do not
+    /// reach it directly.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cut_off_from: BTreeSet<u64>,
-    /// The nodes to which its probes fail, and why.
+    /// The nodes that the sender fails to probe, with the cause of each failure.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub probes: BTreeMap<u64, Cause>,
-    /// The fingerprints of its cluster secrets, in the order of their file.
+    /// The fingerprints of the sender's cluster secrets, in the order of its secret file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<u32>,
-    /// Its certificates that have expired, or are overdue for renewal.
+    /// The sender's TLS certificates that have expired or are overdue for renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<ExpiringCertificate>,
-    /// Whether it asks for the summary, because the leader of the meta group does not answer it.
+    /// Whether the sender needs the cluster summary relayed, because it gets no response from the
+    /// leader of the meta group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_summary: bool,
-    /// Its replicas that have stopped, and why.
+    /// The shards whose replicas have stopped on the sender, with the reason for each.
     pub stopped: BTreeMap<u16, Missing>,
-    /// The number of client keys it holds.
+    /// The number of client keys that the sender stores.
     pub keys: u64,
-    /// The size of its files.
+    /// The total size of the sender's files, in bytes.
     pub disk_bytes: u64,
-    /// The memory of its index.
+    /// The memory used by the sender's key index, in bytes.
     pub index_bytes: u64,
     pub clock: ClockReading,
-    /// The last synced sequence of its log; 0 if nothing was synced since its start.
+    /// The last synced sequence number of the sender's log, or 0 if nothing has been synced since
+    /// startup.
     pub synced: u64,
-    /// The newest term of the meta group that it knows.
+    /// The highest Raft term of the meta group that the sender has seen.
     pub meta_term: u64,
-    /// The digest of its settings and users.
+    /// A digest of the sender's settings and users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<u64>,
-    /// `None` if the cluster already has the version of the sender's release.
+    /// The cluster version to which the sender can upgrade, or `None` if the cluster already uses
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeOffer>,
-    /// Why its backup is failing or stale.
+    /// The reason why the sender's backup is failing or stale, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_problem: Option<String>,
     /// Why the node, which is alone in its cluster, appears to belong to another cluster.
@@ -320,18 +348,20 @@ pub struct Heartbeat {
     pub second_cluster: Option<String>,
 }
 
-/// A cluster version that a node supports, and that its cluster does not have yet.
+/// Announces that a node supports a newer cluster version than the cluster currently uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeOffer {
     pub version: ClusterVersion,
-    /// Time left of the node's `finalize-after`; `None` if that setting is off.
+    /// Seconds until the node's `finalize-after` period expires, or `None` if that setting is
+    /// disabled.
     pub due_in_seconds: Option<u64>,
-    /// Whether its directory refuses older releases already.
+    /// Whether the node's data directory is already marked so that older releases refuse to open
+    /// it.
     pub is_required: bool,
 }
 
 impl Heartbeat {
-    /// What decides whether the node may lead.
+    /// Extracts the conditions that determine whether the sender is eligible for leadership.
     pub fn health(&self) -> Health {
         Health {
             leaving: self.leaving,
@@ -347,7 +377,7 @@ impl Heartbeat {
     }
 }
 
-/// A group as its leader reports it.
+/// The state of a Raft group, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LeaderReport {
@@ -355,43 +385,46 @@ pub struct LeaderReport {
     pub term: u64,
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
-    /// Members that have nearly all entries.
+    /// The members that have replicated all or nearly all of the leader's log.
     pub caught_up: BTreeSet<u64>,
-    /// Whether the membership is being changed.
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The entry with the current membership.
+    /// The index of the log entry that established the current membership.
     pub config: Option<u64>,
-    /// The last entry of the leader's log.
+    /// The index of the last entry in the leader's log.
     pub last: Option<u64>,
-    /// The last committed entry.
+    /// The index of the last committed entry.
     pub committed: Option<u64>,
-    /// The last entry that the leader has applied.
+    /// The index of the last entry that the leader has applied.
     pub applied: Option<u64>,
     /// The number of entries in the leader's log.
     pub held: u64,
     /// Shards that were split off this one.
     pub split_off: BTreeSet<u16>,
-    /// `None` until this leader has measured the shard.
+    /// The size and load of the shard, or `None` until this leader has measured them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage: Option<Usage>,
-    /// By member: entries that it lacks.
+    /// The number of log entries by which each member lags behind the leader.
     pub lag: BTreeMap<u64, u64>,
-    /// By member: milliseconds since it last answered. A member that never answered is absent at
-    /// first, and then counts from the election or from its addition. A silence that is too short to
-    /// affect any decision is reported as 0, so that the report of an unchanged group stays the same.
+    /// Milliseconds since each member last responded. A member that has never responded is omitted
+    /// at first, and later measured from the election or from when it was added. Values too small
+    /// to affect any decision are reported as 0, so that the report of an unchanged group stays
+    /// identical.
     pub silence_ms: BTreeMap<u64, u64>,
-    /// By member that is too far behind to replace another one: its delay in milliseconds.
+    /// The replication delay, in milliseconds, of each member that lags too far to stand in for
+    /// another.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub behind_ms: BTreeMap<u64, u64>,
-    /// By member: bytes of the snapshot that is being sent to it.
+    /// The byte count of each snapshot transfer in progress, keyed by the receiving member.
     pub snapshots: BTreeMap<u64, u64>,
-    /// Members that did not take over from this leader in time, and are not asked again yet.
+    /// Members that recently failed to take over leadership in time, and are temporarily skipped as
+    /// transfer targets.
     pub avoided: BTreeSet<u64>,
 }
 
 impl LeaderReport {
-    /// Whether a follower has acknowledged any entry to this leader. Until then, it lacks all
-    /// entries from 0 to `last`.
+    /// Returns whether a follower has acknowledged any entry to this leader. Until it does, its lag
+    /// covers all entries from 0 to `last`.
     pub(crate) fn has_acknowledged(&self, node: u64) -> bool {
         self.lag.get(&node).zip(self.last).is_some_and(|(lag, last)| *lag <= last)
     }
@@ -401,7 +434,7 @@ impl LeaderReport {
     /// Log positions advance with every write, but they only matter while a member is catching up.
     /// The usage is ignored because the reconciler samples it at its own interval.
     pub(crate) fn is_equivalent_to(&self, other: &LeaderReport) -> bool {
-        // All fields are named, so that a new one cannot be forgotten here.
+        // Destructure exhaustively, so that a newly added field cannot be forgotten here.
         let LeaderReport {
             shard,
             term,
@@ -438,7 +471,7 @@ impl LeaderReport {
             && *avoided == other.avoided
     }
 
-    /// As the reconciler needs it.
+    /// Converts this report into the form that the reconciler uses to plan its next step.
     pub fn observation(&self, leader: NodeId) -> ShardObservation {
         let nodes = |ids: &BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
         ShardObservation {
@@ -456,50 +489,58 @@ impl LeaderReport {
     }
 }
 
-/// What a node learns from the answer to its heartbeat.
+/// The response to a heartbeat, which updates the sender's view of the cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct News {
-    /// Encoded, if it is newer than the one the sender knows.
+    /// The encoded topology, included only if it is newer than that of the heartbeat's sender.
     #[serde(with = "base64_field")]
     pub topology: Option<Vec<u8>>,
-    /// Shard, term, leader.
+    /// The known leaders, as `(shard, term, leader)` tuples.
     pub leaders: Vec<(u16, u64, u64)>,
-    /// Which nodes answer. This and the leaders are empty if the sender knows the same.
+    /// The reachability of each node. Like `leaders`, it is empty if the heartbeat's sender is
+    /// already up to date.
     #[serde(rename = "sights")]
     pub node_reachability: Vec<(u64, PeerReachability)>,
-    /// The addresses of the answering node, and of nodes that moved and are not in the topology
-    /// yet.
+    /// The address of the responding node, and any new node addresses that the topology does not
+    /// record yet.
     pub places: Vec<(u64, String)>,
-    /// The addresses of the Sentinel ports, for nodes that receive no heartbeats.
+    /// The Sentinel address of each node, included for nodes that do not receive heartbeats
+    /// themselves.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sentinels: Vec<(u64, String)>,
-    /// The last heartbeats: of all nodes for `CLUSTER STATUS`, otherwise of the overdue ones.
+    /// The latest heartbeats of the nodes that the requester reported as overdue, or of all nodes
+    /// for `CLUSTER STATUS`.
     #[serde(rename = "heard")]
     pub heartbeats: Vec<(u64, Heartbeat)>,
-    /// The clocks of the answering node.
+    /// A reading of the responding node's clocks.
     pub clock: ClockReading,
-    /// By node: milliseconds since that heartbeat.
+    /// Milliseconds since each node's latest heartbeat was received.
     pub silent_ms: Vec<(u64, u64)>,
-    /// By shard: milliseconds without a leader, for `CLUSTER STATUS`.
+    /// How long each shard has been without a leader, in milliseconds. Used by `CLUSTER STATUS`.
     pub leaderless_ms: Vec<(u16, u64)>,
-    /// Nodes whose new copy of a shard made no progress, for `CLUSTER STATUS`.
+    /// The `(node, shard)` pairs of new replicas that have stopped making progress. Used by
+    /// `CLUSTER STATUS`.
     pub stalled: Vec<(u64, u16)>,
     /// The addresses of processes that claim to be a node and await confirmation, for `CLUSTER STATUS`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claimants: Vec<(u64, String)>,
-    /// The state of the cluster, from the leader of the meta group.
+    /// A summary of the cluster's state. Only set by the leader of the meta group.
     pub summary: Option<Summary>,
-    /// The same from another voter, for a node that the leader does not answer.
+    /// The cluster summary as relayed by another voter, for a node that gets no response from the
+    /// leader of the meta group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relayed_summary: Option<Summary>,
-    /// The heartbeat whose reports of groups the answering node has, without changes.
+    /// The sequence number of the heartbeat whose leader reports the responding node still holds
+    /// unmodified.
     pub led_as_in: Option<u64>,
-    /// Milliseconds for which the answering node needs no further heartbeat.
+    /// How long the sender may wait before its next heartbeat to the responding node, in
+    /// milliseconds.
     pub pause_ms: u16,
-    /// Why the sender must end, if it must.
+    /// If set, the heartbeat's sender must shut down for the given reason.
     pub end: Option<String>,
-    /// How far the sender's log was synced before its process started.
+    /// The sequence number up to which the heartbeat's sender had synced its log before its current
+    /// process started.
     pub synced_before: u64,
 }
 
@@ -507,7 +548,7 @@ pub struct News {
 pub enum PeerReachability {
     Reachable,
     Unreachable,
-    /// Removed, or offline for too long.
+    /// The node was removed, or has been offline for too long.
     Lost,
 }
 
@@ -531,17 +572,17 @@ impl From<PeerReachability> for Reachability {
     }
 }
 
-/// What the leader of the meta group wants the leader of a shard to do. An order is void if
-/// anything has changed since.
+/// An instruction from the leader of the meta group to the leader of a shard. It is rejected if the
+/// state on which it was based has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// The term of the leader of the meta group.
+    /// The Raft term of the meta group leader that issued the order.
     pub meta_term: u64,
-    /// The epoch of its topology.
+    /// The epoch of the topology on which the order is based.
     pub epoch: u64,
-    /// The term of the shard's leader.
+    /// The Raft term that the shard's leader is expected to be in.
     pub term: u64,
-    /// The entry with the membership of the shard's group.
+    /// The expected log index of the shard's current membership entry.
     pub config: Option<u64>,
     pub action: Action,
 }
@@ -565,7 +606,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The shard whose leader executes it.
+    /// Returns the shard whose leader must execute this action.
     pub fn shard(&self) -> ShardId {
         match self {
             Action::AddLearner { shard, .. }
@@ -577,49 +618,52 @@ impl Action {
     }
 }
 
-/// What an operator asks for. An older release refuses requests that it does not know, so a new
-/// request has a new name.
+/// An administrative request from an operator. New behavior needs a new variant, so that older
+/// releases reject it as unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// Moves all replicas off a node. Refused if shards would have fewer copies.
+    /// Moves all replicas off a node. Rejected if any shard would be left with fewer replicas.
     Drain(u64),
-    /// As `Drain`, even if shards have fewer copies then.
+    /// Moves all replicas off a node, even if that leaves shards with fewer replicas.
     DrainForced(u64),
-    /// Ends a drain: the node may hold replicas again.
+    /// Cancels a drain, so that the node can hold replicas again.
     Undrain(u64),
-    /// Drains a node, and then removes it. Refused if shards would have fewer copies.
+    /// Drains a node and then removes it. Rejected if any shard would be left with fewer replicas.
     Remove(u64),
-    /// As `Remove`, even if shards have fewer copies then.
+    /// Drains a node and then removes it, even if that leaves shards with fewer replicas.
     RemoveForced(u64),
-    /// Removes a node that is offline for good.
+    /// Removes a node that is permanently offline.
     RemoveLost(u64),
     /// Transfers the leadership of one shard, or of all shards with a replica on the node.
     Transfer { shard: Option<u16>, to: u64 },
-    /// Transfers the leadership of a shard from this node to any fit voter, and releases its pin.
+    /// Transfers the leadership of a shard from node `from` to any eligible voter, and unpins the
+    /// leader.
     Failover { shard: u16, from: u64 },
-    /// Lets the reconciler choose the leaders again.
+    /// Unpins all leaders, so that the reconciler can balance them again.
     Rebalance,
-    /// Sets the number of copies of each shard.
+    /// Sets the number of replicas of each shard.
     ReplicationFactor(u8),
-    /// Makes a replicated server a sharded cluster.
+    /// Converts a replicated server into a sharded cluster.
     EnableSharding,
-    /// Gives the cluster the version of the release that all its nodes run.
+    /// Finalizes an upgrade by raising the cluster version to that of the release that all nodes
+    /// run.
     Finalize,
-    /// Replaces a setting of the topology, if it still has the old value.
+    /// Atomically replaces a setting in the topology, provided that its current value is `old`.
     SetSetting { name: String, old: Option<String>, new: Option<String> },
 }
 
 /// Encodes a request or a response.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     let mut bytes = vec![CONTROL];
-    // JSON can encode all messages: their maps have numbers or strings as keys.
+    // Serialization cannot fail in practice, because all maps in messages have numeric or string
+    // keys.
     if serde_json::to_writer(&mut bytes, message).is_err() {
         bytes.truncate(1);
     }
     bytes.into()
 }
 
-/// Decodes a request or a response; `None` if it is unknown.
+/// Decodes a request or a response. Returns `None` if the message is malformed or unrecognized.
 pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
     let (CONTROL, json) = bytes.split_first().map(|(tag, json)| (*tag, json))? else {
         return None;
@@ -627,13 +671,13 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(json).ok()
 }
 
-/// The response to forwarded client requests that had no effect and may be sent again.
+/// Builds a response stating that forwarded client requests had no effect and can be retried.
 pub fn retry_later(why: &str) -> Bytes {
     encode(&PeerResponse::Later(why.to_owned()))
 }
 
-/// Why forwarded client requests had no effect and may be sent again; `None` if `response` consists
-/// of their replies.
+/// Returns the reason if `response` says that the forwarded client requests had no effect and can
+/// be retried, or `None` if it contains their replies.
 pub fn reason_to_retry(response: &[u8]) -> Option<String> {
     match decode(response) {
         Some(PeerResponse::Later(why)) => Some(why),
@@ -641,39 +685,43 @@ pub fn reason_to_retry(response: &[u8]) -> Option<String> {
     }
 }
 
-/// Hashes of what a node knows. The answer to its heartbeat leaves out what is the same.
+/// Hashes of a node's view of the cluster, which let the response to its heartbeat omit unchanged
+/// information.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Digests {
-    /// Of the terms of all groups, which determine their leaders.
+    /// A hash of the terms of all Raft groups. The terms suffice because each has at most one
+    /// leader.
     pub leaders: u64,
     pub reachability: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Difference {
-    /// A record of this node's replica differed from that of a majority, or was corrected at a start.
+    /// A record in this node's replica differed from the majority's version, or was corrected at
+    /// startup.
     Odd,
-    /// The replicas differ in a record, and no majority has the same.
+    /// The replicas disagree on a record, and no version has a majority.
     Disputed,
 }
 
-/// What other nodes know of a node's log.
+/// The state of a node and its log, as last seen by another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
-    /// Up to where the log was synced.
+    /// The sequence number up to which the node's log is known to have been synced.
     pub synced: u64,
-    /// Whether a process of the node is running.
+    /// Whether a process is currently running as this node.
     pub is_running: bool,
     /// Whether the node has the only replica of a shard.
     pub is_alone: bool,
-    /// The cluster that was recovered without the node, if any, and all nodes that it excludes.
+    /// If the cluster was recovered without the node, the cluster id and the ids of all excluded
+    /// nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub excluded_from: Option<(u64, BTreeSet<u64>)>,
 }
 
-/// The text of an error, without the advice to retry: the kind of the response says that, and only
-/// the last node on the way adds it for people.
+/// Returns the message of an error without the advice to retry. The response variant already
+/// conveys that, and only the node that replies to the user appends the advice.
 pub(crate) fn reason(error: &NodeError) -> String {
     match error {
         NodeError::Later(why) => why.clone(),

@@ -1,4 +1,4 @@
-//! The requests and responses of a recovery.
+//! Messages for recovering a cluster in which Raft groups have lost their quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
@@ -6,55 +6,60 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The term and the index of an entry. Of two logs, the one with the greater last entry is newer.
+/// The `(term, index)` of a Raft log entry. The log whose last entry compares greater is the more
+/// up to date.
 pub(crate) type Entry = (u64, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     Report,
-    /// Refused if one of these nodes answers.
+    /// Asks the receiver to confirm that none of these nodes responds to it.
     CheckSilent(BTreeSet<u64>),
     Exclude(BTreeSet<u64>),
-    /// The leader of the meta group writes the excluded nodes to the topology, and readmits these.
+    /// Asks the leader of the meta group to record the excluded nodes in the topology, and to
+    /// readmit the given nodes.
     RemoveExcluded(Vec<NodeRecord>),
-    /// A recovered meta group readmits these nodes.
+    /// Forces a Raft group to restart on the receiver. If it is the meta group, the given nodes are
+    /// also readmitted.
     Force(Force, Vec<NodeRecord>),
 }
 
-/// Makes the receiver the only member of a group. `forced::Restart` describes the fields.
+/// An order that makes the receiver the sole member of a Raft group. See `forced::Restart` for the
+/// meaning of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Force {
     pub shard: u16,
-    /// The order is void unless this is still the last entry of the replica.
+    /// The expected last log entry of the replica. The order is rejected if the log has changed.
     pub last: Option<Entry>,
     pub base: Entry,
     pub later: BTreeSet<u16>,
     pub heirs: BTreeSet<u16>,
 }
 
-/// What a node has.
+/// A surviving node's report of its topology and replicas, from which a recovery is planned.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Survivor {
     pub record: NodeRecord,
-    /// The peer addresses of removed nodes that run.
+    /// The peer addresses of removed nodes that are still running.
     pub removed: BTreeMap<u64, String>,
-    /// Encoded.
+    /// The surviving node's topology in encoded form.
     pub topology: Vec<u8>,
     pub excluded: BTreeSet<u64>,
-    /// Whether corruption hides some of its keys.
+    /// Whether corruption makes some of the node's keys unreadable.
     pub is_corrupt: bool,
     pub replicas: BTreeMap<u16, Replica>,
-    /// By shard: the latest term that the node knows.
+    /// The highest Raft term that the node has seen for each shard.
     pub terms: BTreeMap<u16, u64>,
-    /// By shard: the last entry that a leader has reported as committed.
+    /// The highest commit index that a leader has reported for each shard.
     pub committed: BTreeMap<u16, u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Replica {
-    /// `None` if it has not received its first snapshot.
+    /// The replica's last log entry, or `None` if it has not received its first snapshot.
     pub last: Option<Entry>,
-    /// A snapshot has brought some effects of the entries up to this index, which the log lacks.
+    /// If set, an installed snapshot contains some effects of entries up to this index that the
+    /// replica's log does not contain.
     pub horizon: Option<u64>,
     pub voter_sets: Vec<BTreeSet<u64>>,
     pub split_off: BTreeSet<u16>,
@@ -66,7 +71,8 @@ impl Replica {
     }
 }
 
-/// What the topology has forgotten of a removed node.
+/// The identity and addresses of a node, which are needed to readmit it after its removal from the
+/// topology.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub id: u64,
@@ -76,15 +82,15 @@ pub struct NodeRecord {
     pub zone: Option<String>,
 }
 
-/// Says that a cluster was recovered.
+/// Notifies a node that its cluster has been recovered, and lists the nodes that were excluded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Notice {
     pub cluster: u64,
     pub excluded: BTreeSet<u64>,
     /// The addresses of lost nodes that the sender knows.
     pub addresses: BTreeSet<String>,
-    /// The incarnation and the peer address of each node that continues. They reveal whether the
-    /// recovery was run on copies of directories.
+    /// The incarnation and peer address of each surviving node, which reveal whether the recovery
+    /// was run on copied data directories.
     #[serde(default)]
     pub survivors: BTreeMap<u64, (u64, SocketAddr)>,
     /// Whether the recovery was run at an address that the cluster had not recorded.

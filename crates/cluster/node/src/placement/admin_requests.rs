@@ -1,4 +1,5 @@
-//! Requests of operators. Any node accepts them, and the leader of the meta group executes them.
+//! Handles administrative requests from operators. Any node accepts them and forwards them to the
+//! leader of the meta group for execution.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use crate::meta_group::MetaGroup;
 use crate::placement::reconciler;
 use crate::placement::service::PlacementService;
 
-/// How long to try one transfer of leadership.
+/// How long a leadership transfer is retried before it fails.
 const TRANSFER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// Delay before the next attempt.
+/// Delay between attempts to transfer leadership.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Sends an operator's request to the leader of the meta group.
@@ -30,7 +31,8 @@ pub(crate) async fn send_admin_request(
     let AdminRequest::Transfer { shard: None, to } = request else {
         return send(client, request).await;
     };
-    // A request for each shard: each has its own timeouts, and a new leader repeats only one.
+    // Send one request per shard, so that each has its own timeout and only one is repeated if the
+    // meta group's leader changes.
     let topology = client.fetch_topology().await?;
     let node = NodeId(to);
     topology.node(node).ok_or(aryavarth_topology::Error::UnknownNode { node })?;
@@ -61,7 +63,7 @@ pub(crate) async fn execute_admin_request(
     match request {
         AdminRequest::Drain(node) => {
             removal::drain(&service.meta, node, Copies::Keep).await?;
-            // It stays a member, even if it was to be removed before.
+            // A drained node remains a member, so cancel any pending removal.
             service.meta.log(&Change::forget_leaving(NodeId(node))).await
         }
         AdminRequest::DrainForced(node) => {
@@ -115,7 +117,7 @@ pub(crate) async fn execute_admin_request(
     }
 }
 
-/// Transfers a shard, and keeps it there until the next rebalance.
+/// Transfers the leadership of a shard to node `to`, and pins it there until the next rebalance.
 async fn pin_leader(
     service: &Arc<PlacementService>,
     topology: &Topology,
@@ -129,7 +131,7 @@ async fn pin_leader(
     transfer_and_wait(service, shard, to).await
 }
 
-/// Orders a transfer, and waits until the node leads the shard.
+/// Orders a leadership transfer, and waits until node `to` leads the shard.
 async fn transfer_and_wait(
     service: &Arc<PlacementService>,
     shard: ShardId,
@@ -139,11 +141,13 @@ async fn transfer_and_wait(
     loop {
         let leader = service.knowledge.lock().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
-        // Also if `to` leads: it refuses while an earlier order is taking the shard away from it.
+        // Send the order even if `to` is already the leader, because it rejects the order while an
+        // earlier one is still transferring leadership away.
         let action = Action::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(service, leader, term, None, action).await {
             Ok(()) => return Ok(()),
-            // This node leads the meta group no more. The sender asks the next leader.
+            // This node no longer leads the meta group, so the requester must retry with the new
+            // leader.
             Err(NodeError::NoLeader) => return Err(NodeError::NoLeader),
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(error) => {
@@ -155,7 +159,8 @@ async fn transfer_and_wait(
     }
 }
 
-/// Orders a transfer to one active voter after the other. The leader refuses those that are unfit.
+/// Tries to transfer leadership to each active voter in turn. The current leader rejects targets
+/// that are not eligible.
 async fn fail_over(
     service: &Arc<PlacementService>,
     topology: &Topology,

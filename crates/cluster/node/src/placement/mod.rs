@@ -1,14 +1,14 @@
-//! Moves replicas and leaderships to where they should be, one step at a time.
+//! Moves replicas and leaderships towards their desired placement, one step at a time.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `reconciler.rs` | on the leader of the meta group: finds the next step and orders it |
-//! | `usage_watch.rs` | on the leader of the meta group: collects the size and load of shards |
-//! | `orders.rs` | on the leader of a shard: carries the step out |
-//! | `admin_requests.rs` | what operators ask for: drain, remove, transfer, rebalance, replication factor |
-//! | `service.rs` | the parts of a member that give and execute orders |
+//! | `reconciler.rs` | chooses the next step and issues an order for it, on the leader of the meta group |
+//! | `usage_watch.rs` | collects the size and load of shards, on the leader of the meta group |
+//! | `orders.rs` | executes an order, on the leader of the shard |
+//! | `admin_requests.rs` | handles operator requests: drain, remove, transfer, rebalance, replication factor |
+//! | `service.rs` | holds the components that issue and execute orders |
 //!
-//! Which step is next is a pure function of `aryavarth-topology`:
+//! The next step is computed by a pure function in the topology crate,
 //! [`next_step`](aryavarth_topology::next_step).
 
 pub(crate) mod admin_requests;

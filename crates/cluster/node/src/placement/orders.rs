@@ -1,4 +1,7 @@
-//! The leader of a shard executes the orders of the leader of the meta group.
+//! Executes placement orders from the leader of the meta group on the leader of a shard.
+//!
+//! Each order carries the terms and the membership on which it was based, and is rejected if they
+//! are out of date:
 //!
 //! ```text
 //!  order: sent in meta term 4, for shard term 9 and the membership of entry 120
@@ -6,8 +9,8 @@
 //!    └─ the shard term or membership differ ─▶ refused: the decision is outdated
 //! ```
 //!
-//! So an order that arrives late or twice has no effect. An order that was begun is finished, even
-//! if its sender is gone.
+//! A delayed or duplicated order therefore has no effect. Once started, an order runs to completion
+//! even if its sender disconnects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +27,9 @@ use crate::shards::splitting;
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// How long the target of a move may take to create its group.
+/// How long the destination of a replica move may take to create its local Raft group.
 const PREPARE_TIMEOUT: Timeout = Timeout::from_secs(3);
-/// Delay before the target is asked again.
+/// Interval between checks of whether the destination node has created its Raft group.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Executes an order, unless it is outdated.
@@ -45,7 +48,8 @@ pub(crate) async fn execute_order(
     }
     let acting = Acting::begin(service, group.shard())?;
     let service = Arc::clone(service);
-    // In a task of its own: if the sender stops waiting, the order must not be left half done.
+    // Run the order in a separate task, so that it is not left half done if the sender stops
+    // waiting.
     let doing = spawn(async move {
         let _acting = acting;
         act(&service, &group, order).await
@@ -68,7 +72,7 @@ async fn act(
         Action::ChangeVoters { voters, .. } => {
             let voters = voters.into_iter().map(NodeId).collect();
             let changed = group.set_voters(&voters).await;
-            // The change may be half done.
+            // Complete the membership change, which `set_voters` may have left half done.
             finish_change(&service.lifetime, group).await;
             Ok(changed?)
         }
@@ -82,8 +86,8 @@ async fn act(
     }
 }
 
-/// Waits until a node has a group for the shard and will keep it. A learner must not drop
-/// entries that may count as a copy later.
+/// Waits until `node` has created a Raft group for the shard and promises to keep it. A learner
+/// must not discard entries that may later be counted as replicated.
 async fn have_prepared(
     service: &PlacementService,
     node: NodeId,
@@ -109,13 +113,15 @@ async fn have_prepared(
     }
 }
 
-/// Whether this node has a group for a shard, and keeps it while the topology names this node.
+/// Confirms that this node has a Raft group for `shard`, which it keeps for as long as the topology
+/// assigns it a replica.
 pub(crate) async fn prepare(
     service: &PlacementService,
     shard: ShardId,
     epoch: u64,
 ) -> PeerResponse {
-    // No group is dropped until this has answered. From then on the topology protects it.
+    // The lock prevents the group from being dropped during this check. Afterwards it is kept
+    // because the topology assigns it to this node.
     let Ok(_keeping) = tokio::time::timeout(
         service.knowledge.timing().of(PROMPT_TIMEOUT) / 2,
         service.replicas.lock_changes(),
@@ -140,7 +146,7 @@ pub(crate) async fn prepare(
     }
 }
 
-/// An order in progress, the only one of its shard.
+/// A guard that marks an order as in progress, so that each shard executes only one at a time.
 struct Acting {
     service: Arc<PlacementService>,
     shard: ShardId,
@@ -162,11 +168,13 @@ impl Drop for Acting {
     }
 }
 
-/// Whether a group is still in the state for which the order was made.
+/// Returns whether the group still has the leader, term and membership on which the order was
+/// based.
 fn is_current(group: &Group, order: &Order) -> bool {
     let status = group.status();
     let leads = status.leadership.role == Role::Leader && status.leadership.ready;
-    // A transfer changes no membership, and the group checks who may lead.
+    // A leadership transfer skips the membership check, because it changes no members and the group
+    // validates the target itself.
     let same = matches!(order.action, Action::Transfer { .. })
         || (status.config.map(|id| id.index.0) == order.config && !status.changing);
     leads && status.leadership.term.0 == order.term && same

@@ -1,5 +1,9 @@
-//! The reconciler runs on the leader of the meta group. It finds the next step towards the wanted
-//! placement, and has it done.
+//! The reconciler, a control loop on the leader of the meta group that moves the cluster towards
+//! its desired placement.
+//!
+//! Each pass builds the observed state from heartbeats and computes one step. A topology change is
+//! committed to the meta group directly. Any other step, such as adding a learner, is sent as an
+//! order to the shard's leader and runs in the background.
 //!
 //! ```text
 //!  heartbeats ─▶ observed ─▶ next_step ─┬─ Log(change) ─▶ the meta group, waited for
@@ -7,14 +11,14 @@
 //!                  └── without shards that have an order in progress, or whose last order failed
 //! ```
 //!
-//! It keeps no state except the shards to leave alone for a moment and the last samples of their
-//! usage, so the next leader of the meta group simply continues.
+//! The reconciler has no durable state. It only remembers which shards to skip for now and recent
+//! samples of their usage, so after a failover the new leader of the meta group simply continues.
 //!
 //! # Invariants
-//! - A shard has at most one order at a time, and a slow order delays no other shard.
-//! - Within seconds after an election, no leadership is moved for balance.
-//! - The silence of a node counts from when this node became the leader at the earliest.
-//! - A drained node stays until an operator removes it.
+//! - A shard has at most one order in flight, and a slow order does not delay other shards.
+//! - Leaders are not rebalanced for a few seconds after an election.
+//! - A node's downtime is measured from no earlier than when this node became leader.
+//! - A drained node remains a member until an operator removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,40 +44,43 @@ use crate::planted;
 use crate::tasks::spawn;
 use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
 
-/// Interval between two looks, if nothing wakes the reconciler.
+/// Interval between reconciliation passes when nothing wakes the reconciler earlier.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Shortest interval between two looks.
+/// Minimum interval between reconciliation passes.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// If nothing has changed, a look is repeated after this time for each group.
+/// Delay, multiplied by the number of Raft groups, before a pass is repeated even though its inputs
+/// are unchanged.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(10);
-/// How long a shard is left alone after a failed step.
+/// How long the reconciler skips a shard after one of its steps has failed.
 const REST: Duration = Duration::from_secs(2);
-/// A node that is back gets leaderships for balance only after this time.
+/// How long a node must have been back online before leaderships are rebalanced onto it.
 const CALM: Duration = Duration::from_secs(1);
-/// After an election, no leadership is moved for balance for this long. Longer than
-/// [`FAILURE_TIMEOUT`], so that a dead node is known to be unreachable by then.
+/// How long leader balancing is suspended after an election. This exceeds [`FAILURE_TIMEOUT`], so
+/// that a dead node has been detected by the time balancing resumes.
 const CALM_AFTER_ELECTION: Timeout = Timeout::from_secs(3);
-/// Most steps in a row.
+/// Maximum number of placement steps that the reconciler takes per wakeup.
 const STEPS: usize = 256;
 
-/// What the reconciler remembers while this node leads the meta group.
+/// The reconciler's in-memory state for one term as leader of the meta group.
 struct MetaLeadership {
     term: u64,
     since: Instant,
-    /// Shards to leave alone: until a time, or while an order is in progress (`None`).
+    /// The shards to skip, each either until a deadline or (`None`) until its in-flight order
+    /// completes.
     away: Arc<Mutex<BTreeMap<ShardId, Option<Instant>>>>,
-    /// The leaders at the last look.
+    /// The leader of each shard as of the previous pass.
     leaders: BTreeMap<ShardId, NodeId>,
-    /// Transfers that were ordered and are not done yet, by shard.
+    /// The target node of each leadership transfer that has been ordered but has not completed yet.
     ordered: BTreeMap<ShardId, NodeId>,
-    /// The last election that was not ordered, or the election of this node.
+    /// When the last unplanned leader change was seen, or initially when this node was elected.
     elected: Instant,
     usage: UsageWatch,
-    /// What the last look has seen, and when, if it found nothing to do.
+    /// The inputs and time of the previous pass, if it found nothing to do.
     stable: Option<(Inputs, Instant)>,
 }
 
-/// What a look depends on, apart from the time and the settings.
+/// The state that determines the result of a reconciliation pass, apart from the clock and the
+/// settings.
 #[derive(PartialEq)]
 struct Inputs {
     epoch: u64,
@@ -86,7 +93,7 @@ struct Inputs {
 type Seen = BTreeMap<ShardId, (NodeId, LeaderReport)>;
 
 enum Look {
-    /// A step was taken.
+    /// The pass took a step, so another pass should follow immediately.
     Again,
     Nothing,
 }
@@ -149,7 +156,7 @@ impl Reconciler {
     }
 }
 
-/// Orders the leader of a shard to do something.
+/// Sends a placement order to the leader of a shard and waits for the result.
 pub(crate) async fn send_order(
     service: &Arc<PlacementService>,
     leader: NodeId,
@@ -169,8 +176,8 @@ pub(crate) async fn send_order(
     }
 }
 
-/// Asks for the state of a shard after a step, so that the next step is not decided by old
-/// reports.
+/// Fetches a fresh report from a shard's leader after a step, so that the next step is not based on
+/// stale state.
 async fn look_again(
     service: &PlacementService,
     shard: ShardId,
@@ -200,12 +207,13 @@ async fn look_again(
         }
         tokio::time::sleep(INTERVAL / 4).await;
     }
-    // Reports from before the step are outdated.
+    // Discard the shard's existing reports, because they predate the step.
     service.knowledge.lock().last_seen.forget_group(shard.0);
     Err(NodeError::Later("no leader has reported since the step".to_owned()))
 }
 
-/// The change of the topology for a node with a new address or zone.
+/// Returns the topology change needed for a node whose heartbeat reports a new address or zone, if
+/// there is one.
 fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
     let known = service.knowledge.lock();
     let now = Instant::now();
@@ -223,8 +231,9 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
             client: client.clone(),
             peer: peer.clone(),
         };
-        // The topology swaps the addresses of two nodes only if all changed ones belong to the other
-        // node. If that holds for just one of them, they are changed one after the other.
+        // The topology can swap addresses between two nodes only if every new address belongs to
+        // the other node. If just one does, fall back on changing the client and peer addresses
+        // separately.
         let changes = if (&node.client, &node.peer) != (&client, &peer) {
             vec![set(&client, &peer), set(&client, &node.peer), set(&node.client, &peer)]
         } else if node.zone != zone {
@@ -232,8 +241,8 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
         } else {
             return None;
         };
-        // If two nodes report the same address, nothing can be done here. Otherwise the other
-        // node has moved or is gone.
+        // A conflict between two live nodes that report the same address cannot be resolved here.
+        // In any other case, the address's previous owner has moved or is gone.
         let mut others =
             known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_seen(*other));
         if others.any(|(_, other)| other.client == heartbeat.client || other.peer == heartbeat.peer)
@@ -270,7 +279,7 @@ impl MetaLeadership {
             seen.iter().filter_map(|(shard, (_, led))| Some((*shard, led.usage?))).collect();
         let changes = self.usage.changes(&topology, &usages, &policy);
         for change in &changes {
-            // A refused change must not hold up repairs.
+            // Continue if a weight or zone change is rejected, so that it cannot block repairs.
             if let Err(error) = service.meta.log(change).await {
                 tracing::debug!(%error, "weights or zone for leaders not logged");
             }
@@ -308,7 +317,8 @@ impl MetaLeadership {
         Inputs { epoch: topology.epoch().0, revision, silent_nodes, away }
     }
 
-    /// Detects new leaders that were not ordered: a node died, stopped, or was cut off.
+    /// Records leader changes that the reconciler did not order, which indicate that a node
+    /// crashed, stopped or was partitioned.
     fn note_elections(&mut self, leaders: &BTreeMap<ShardId, (u64, NodeId)>, now: Instant) {
         for (shard, (_, leader)) in leaders {
             let before = self.leaders.insert(*shard, *leader);
@@ -319,8 +329,9 @@ impl MetaLeadership {
         }
     }
 
-    /// Whether a leadership may be moved now. For balance only if no order is in progress and the
-    /// target has been back for a while.
+    /// Returns whether the leadership of `shard` may be transferred now. A transfer purely for
+    /// balancing requires that no order is in flight, the target has been online for a while and
+    /// there was no recent election.
     fn may_transfer_leadership(
         &self,
         service: &PlacementService,
@@ -343,7 +354,8 @@ impl MetaLeadership {
                 && self.elected.elapsed() >= service.knowledge.timing().of(CALM_AFTER_ELECTION))
     }
 
-    /// The state of all nodes and groups, without the shards to leave alone.
+    /// Builds the observed state of all nodes and Raft groups, omitting shards that are currently
+    /// being skipped.
     fn observe(&self, service: &PlacementService, topology: &Topology) -> (Observed, Seen) {
         let mut known = service.knowledge.lock();
         let now = Instant::now();
@@ -352,7 +364,8 @@ impl MetaLeadership {
         let stalled = known.stalled_copies.excluded(now);
         let mut observed = Observed { stalled, ..Observed::default() };
         for node in topology.nodes() {
-            // A new node has not sent a heartbeat yet.
+            // A new node has not sent a heartbeat yet, so measure from when it first appeared in
+            // the topology.
             let noted = known.noted.get(&node.id).copied().unwrap_or(now);
             let last = relay::last_seen_at(&known, node.id).unwrap_or(noted);
             let silence = now.saturating_duration_since(last.max(self.since));
@@ -374,7 +387,8 @@ impl MetaLeadership {
         }
         let mut seen = Seen::new();
         for (node, heartbeat) in known.last_seen.heartbeats() {
-            // A node that announced its end long ago counts as unreachable, too.
+            // Treat a node that has announced its shutdown as unreachable, however old the
+            // announcement is.
             if heartbeat.leaving && observed.reachability(node) == Reachability::Reachable {
                 observed.nodes.insert(node, Reachability::Unreachable);
             }
@@ -406,7 +420,8 @@ impl MetaLeadership {
         }
         for (node, heartbeat) in known.last_seen.heartbeats() {
             for shard in &heartbeat.blocked {
-                // The node has all entries, but could not answer.
+                // A blocked replica may have every log entry but cannot serve requests, so it does
+                // not count as caught up.
                 let observation = observed.shards.get_mut(&ShardId(*shard));
                 observation.map(|observation| observation.caught_up.remove(&node));
                 observed.broken.insert((ShardId(*shard), node));
@@ -420,7 +435,7 @@ impl MetaLeadership {
         (observed, seen)
     }
 
-    /// Sends an order without waiting for it.
+    /// Sends the order for `step` in the background, and skips its shard until the order completes.
     fn give_order(
         &self,
         service: &Arc<PlacementService>,
@@ -473,7 +488,8 @@ impl MetaLeadership {
     }
 }
 
-/// The order for a step; `None` if it is only logged.
+/// Converts a step into an action for the shard's leader. Returns `None` if the step only changes
+/// the topology.
 fn action(topology: &Topology, step: Step) -> Result<Option<Action>, NodeError> {
     Ok(Some(match step {
         Step::Log(_) => return Ok(None),

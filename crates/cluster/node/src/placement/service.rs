@@ -1,4 +1,4 @@
-//! The parts of a member that give and execute orders.
+//! The components of a cluster member that are needed to issue and execute placement orders.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

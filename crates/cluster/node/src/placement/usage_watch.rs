@@ -1,4 +1,5 @@
-//! Collects the usage that leaders report, on the leader of the meta group.
+//! Runs on the leader of the meta group, and keeps a history of the size and load that shard
+//! leaders report.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,8 @@ pub(super) struct UsageWatch {
 }
 
 impl UsageWatch {
-    /// Takes a sample if one is due. Returns the changes that placement needs first: new weights,
-    /// and another zone for leaders.
+    /// Samples shard usage if a sample is due. Returns the topology changes that must precede
+    /// placement: updated shard weights and a new preferred leader zone.
     pub fn changes(&mut self, topology: &Topology, now: &Usages, policy: &Policy) -> Vec<Change> {
         let mut changes = Vec::new();
         if topology.leader_zone() != policy.leader_zone {

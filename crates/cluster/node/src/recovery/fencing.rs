@@ -1,5 +1,8 @@
-//! Ends the lost nodes of a recovery, if they were only cut off. They may have removed the survivors
-//! meanwhile, and then never contact them again. So the survivors contact them.
+//! Shuts down nodes that a recovery declared lost, but that were only partitioned.
+//!
+//! Such nodes may have removed the survivors from their own topology during the partition, and
+//! would then never contact them again. The survivors therefore keep sending a notice to the lost
+//! nodes' addresses.
 //!
 //! ```text
 //!  a few of the survivors ─── notice ──▶ each address of a lost node
@@ -8,9 +11,11 @@
 //! ```
 //!
 //! # Invariants
-//! - If two parts of a cluster have each recovered without the other, exactly one of them ends.
-//! - A recovery of copied directories does not end the original cluster: a notice counts only if
-//!   the receiver [accepts](crate::membership::addresses) the survivors at the addresses that it names.
+//! - If two parts of a cluster have each recovered without the other, exactly one of them shuts
+//!   down.
+//! - Recovering copied directories does not shut down the original cluster, because a node obeys a
+//!   notice only if it [accepts](crate::membership::addresses) the survivors at the addresses that
+//!   the notice lists.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,7 +33,7 @@ use crate::messages::recovery::Notice;
 use crate::messages::{AdminRequest, PeerRequest, PeerResponse, decode, encode};
 use crate::recovery::service::{RecoveryService, SILENCE};
 
-/// Interval between two notices to an address.
+/// Interval at which the recovery notice is resent to each address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
 /// Returns the nodes that a topology does not exclude.
@@ -45,7 +50,8 @@ fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
 async fn is_authentic(service: &RecoveryService, topology: &Topology, notice: &Notice) -> bool {
     let mut knows_a_survivor = false;
     for (&node, &(incarnation, peer)) in &notice.survivors {
-        // Both parts of a divided cluster may have given the same id to a new node.
+        // Compare incarnations, because both sides of a partitioned cluster may have assigned the
+        // same id to a new node.
         if topology.node(NodeId(node)).is_some_and(|known| known.incarnation.0 == incarnation) {
             if !service.addresses.is_plausible(topology, NodeId(node), peer).await {
                 return false;
@@ -53,7 +59,8 @@ async fn is_authentic(service: &RecoveryService, topology: &Topology, notice: &N
             knows_a_survivor = true;
         }
     }
-    // Otherwise this node has removed all survivors, and has no addresses to compare.
+    // If this node has removed all survivors, it has no addresses to compare, so it trusts the
+    // notice unless the recovery ran at an unrecorded address.
     knows_a_survivor || !notice.was_run_elsewhere
 }
 
@@ -77,12 +84,14 @@ pub(crate) async fn answer(
     Ok(PeerResponse::Done)
 }
 
-/// The task that sends the notices.
+/// The background task that notifies lost nodes that the cluster was recovered without them.
 pub(crate) struct Fencer {
     service: Arc<RecoveryService>,
-    /// Those of the topology, and those that lost nodes have named.
+    /// The peer addresses of lost nodes, either recorded in the topology or reported by other lost
+    /// nodes.
     addresses: BTreeSet<String>,
-    /// The peer addresses that the operator gave. A name among them finds a lost node that has moved.
+    /// The peer addresses that the operator configured. A host name among them can locate a lost
+    /// node that has moved.
     contacts: VecDeque<String>,
 }
 
@@ -104,20 +113,24 @@ impl Fencer {
             let further = self.notify_all(&topology).await;
             self.addresses.extend(further);
             if self.addresses != logged {
-                // First, because the nodes that have named them will not answer again.
+                // Persist the new addresses before the next notice, because the nodes that reported
+                // them will then shut down.
                 self.log_addresses(&topology).await;
                 self.notify_all(&topology).await;
             }
         }
     }
 
-    /// A recovered meta group has one voter, which may fail while other survivors serve.
+    /// Returns whether this node sends recovery notices. In a small cluster every node does,
+    /// because the single voter of a recovered meta group may fail while other survivors keep
+    /// serving.
     fn is_sender(&self, topology: &Topology) -> bool {
         topology.nodes_in(NodeState::Active).len() <= MAX_VOTERS
             || votes_in_meta(&self.service.knowledge.lock(), self.service.knowledge.id())
     }
 
-    /// Returns the addresses that lost nodes have named.
+    /// Sends the recovery notice to all lost nodes, and returns any additional addresses that they
+    /// report.
     async fn notify_all(&mut self, topology: &Topology) -> BTreeSet<String> {
         let located = |node: &Node| {
             // The topology may not have the address of this node yet.
@@ -135,7 +148,8 @@ impl Fencer {
             addresses: self.addresses.clone(),
         }));
         let mut targets = self.addresses.clone();
-        // One at a time: most of them are members, and one lost node names all others.
+        // Try only one configured contact per round, because most are members and a single lost
+        // node reports all the others.
         if let Some(contact) = self.contacts.pop_front() {
             targets.insert(contact.clone());
             self.contacts.push_back(contact);
@@ -157,7 +171,8 @@ impl Fencer {
         further
     }
 
-    /// If this fails, the next round repeats it.
+    /// Stores the addresses of lost nodes in the topology. Failures are ignored, because the next
+    /// round retries.
     async fn log_addresses(&self, topology: &Topology) {
         let name = exclusion::ADDRESSES_SETTING.to_owned();
         let old = topology.settings().get(&name).cloned();
@@ -167,7 +182,8 @@ impl Fencer {
         let _ = tokio::time::timeout(timeout, self.service.meta_client.ask(request)).await;
     }
 
-    /// Sends as a process without an id, because no connection of a node reaches an excluded one.
+    /// Sends a notice without identifying as a node, because regular node connections cannot reach
+    /// an excluded node.
     async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
         let options = &self.service.context.options;
         let Identity { node, incarnation, .. } = self.service.identity;

@@ -59,7 +59,7 @@ pub struct Fork {
 pub struct ForkedNode {
     pub node: NodeId,
     pub directory: PathBuf,
-    /// The shards whose data is taken from this directory.
+    /// The shards whose data is taken from this node's directory.
     pub shards: Vec<ShardId>,
 }
 
@@ -82,8 +82,8 @@ type Directories = BTreeMap<NodeId, Directory>;
 /// but its data, users and settings with the original. `options` are used to open the stores.
 ///
 /// # Errors
-/// [`NodeError::Refused`] if the directories do not belong together or lack a shard, and
-/// [`NodeError::Store`] if a store is in use. Nothing has changed in these cases.
+/// Returns [`NodeError::Refused`] if the directories do not belong together or lack a shard, and
+/// [`NodeError::Store`] if a store is in use. Nothing has been modified in either case.
 pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError> {
     let directories = open_all(data_dirs, options)?;
     let origin = common_origin(&directories)?;
@@ -136,7 +136,8 @@ fn open_all(data_dirs: &[DataDir], options: &Options) -> Result<Directories, Nod
 /// Returns the id of the cluster to which all directories belong.
 fn common_origin(directories: &Directories) -> Result<ClusterId, NodeError> {
     let first = directories.values().next().ok_or_else(|| refusal("no directory was named"))?;
-    // This also covers a fork that was interrupted while it removed its marks.
+    // The cluster ids also all match if an earlier fork was interrupted while removing its marker
+    // files.
     if directories.values().all(|other| other.cluster == first.cluster) {
         return Ok(first.cluster);
     }
@@ -150,7 +151,7 @@ fn common_origin(directories: &Directories) -> Result<ClusterId, NodeError> {
     }
 }
 
-/// Returns the newest topology that any of the directories knows.
+/// Returns the newest topology stored in any of the directories.
 fn newest_topology(directories: &Directories) -> Result<Topology, NodeError> {
     let known = directories.values().flat_map(|directory| {
         // A saved topology may be left over from an earlier cluster.
@@ -162,12 +163,13 @@ fn newest_topology(directories: &Directories) -> Result<Topology, NodeError> {
     newest.ok_or_else(|| refusal("none of the directories records the nodes of its cluster"))
 }
 
-/// Chooses the replica from which each group continues.
+/// Chooses the replica from which each Raft group is restarted.
 fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Plan, NodeError> {
     let mut survivors = Survivors::new();
     for (node, directory) in directories {
         let mut survivor = Survivor::default();
-        // The records of an odd replica are known to be wrong, and no other would remain to repair them.
+        // Skip divergent replicas, because their records are known to be wrong and no other replica
+        // would remain to repair them.
         let odd = differences::odd_shards(&directory.data_dir, *node);
         for shard in directory.groups.shards().into_iter().filter(|shard| !odd.contains(shard)) {
             survivor.replicas.insert(shard.0, replica_of(&directory.groups, shard)?);
@@ -261,8 +263,9 @@ fn forked_topology(
     }
     for Node { id, client, peer, .. } in kept {
         let node = *id;
-        // Neither nodes nor clients may be directed to the original cluster, where the passwords are
-        // valid too. Each node reports its real addresses when it starts.
+        // Use invalid placeholder addresses, so that neither nodes nor clients are directed to the
+        // original cluster, which accepts the same passwords. Each node reports its real addresses
+        // when it starts.
         let unknown = |old: &Address| Address::new(&format!("node-{node}.invalid"), old.port());
         changes.push(Change::SetAddresses { node, client: unknown(client)?, peer: unknown(peer)? });
         changes.push(Change::SetNodeState { node, state: NodeState::Active });
@@ -287,7 +290,8 @@ fn restart_groups(
         let shard = ShardId(order.shard);
         let mut effects = WriteBatch::new();
         if shard == META_GROUP {
-            // In a large cluster, none of the given nodes may have a replica of the meta group yet.
+            // Create the log if necessary, because in a large cluster the given nodes may have no
+            // replica of the meta group.
             groups.log(shard)?;
             effects.set(reserved::TOPOLOGY, topology.encode());
         }
@@ -297,7 +301,8 @@ fn restart_groups(
             base: EntryId::new(order.base.0, order.base.1),
             member: (node, address),
             later: order.later.into_iter().map(ShardId).collect(),
-            // Every shard has a replica of its own, so no group waits for a node that never answers.
+            // No shard needs to inherit keys from this one, because each has its own replica. No
+            // group is therefore left waiting for a lost node.
             heirs: BTreeSet::new(),
             lost: topology.next_node(),
             effects,
@@ -315,8 +320,9 @@ impl Directory {
                 "{name} is not the directory of a node, because it has no cluster.toml"
             )));
         };
-        // A snapshot that was started by mistake may have been taken for a rolled-back disk. Its
-        // store is intact until the cluster has agreed to replace it.
+        // A volume snapshot that was started by mistake may have been marked for replacement as a
+        // rolled-back disk. Use its former identity, because the store stays intact until the
+        // cluster approves the replacement.
         let identity_file = replacement::former(identity_file).unwrap_or(identity_file);
         let Phase::Member { cluster, node, shards: sharding, replicas } = identity_file.phase
         else {
@@ -326,7 +332,8 @@ impl Directory {
             return Err(refusal(&format!("{name} has a corrupt store: leave it out")));
         }
         let options = options.clone().disk(Arc::clone(data_dir.disk())).create(Create::Never);
-        // No key may expire by the clock of the machine that runs the fork.
+        // Use cluster time, so that the clock of the machine running the fork cannot expire any
+        // keys.
         let store =
             KvStore::open_with(data_dir.directory(), options.timekeeper(Timekeeper::Cluster))?;
         let slots = Arc::<Slots>::default();

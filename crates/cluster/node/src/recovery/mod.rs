@@ -1,25 +1,31 @@
-//! `CLUSTER RECOVER`: groups that have lost their majority for good continue from a survivor. Any
-//! node can run it; it needs no leader.
+//! Implements `CLUSTER RECOVER`, which restarts Raft groups that have permanently lost their
+//! quorum.
+//!
+//! A group without a quorum cannot even commit the membership change that would remove its dead
+//! members. Recovery therefore bypasses Raft and makes one surviving replica the group's only
+//! member. Because that can lose acknowledged writes, the operator must confirm a plan first. Any
+//! node can run the recovery, and no leader is required.
 //!
 //! ```text
 //!  ask all nodes ─▶ plan ─▶ the operator confirms ─▶ all survivors exclude the lost nodes
 //!       ─▶ the topology removes them ─▶ each group gets one member ─▶ the reconciler adds copies
 //! ```
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `plan.rs` | which groups are recovered, from what, and what they may lose |
-//! | `survivor.rs` | what each node reports and does |
-//! | `fencing.rs` | ends lost nodes that were only cut off |
-//! | `readmission.rs` | makes removed nodes members again, with their copies |
-//! | `fork.rs` | applies the same steps to stopped copies of directories, which become a new cluster |
-//! | `service.rs` | the parts of a member that take part in a recovery |
+//! | `plan.rs` | decides which groups are recovered, from which replicas, and what they may lose |
+//! | `survivor.rs` | handles recovery requests on each surviving node |
+//! | `fencing.rs` | shuts down supposedly lost nodes that were only partitioned |
+//! | `readmission.rs` | makes removed nodes members again, so that their replicas can be used |
+//! | `fork.rs` | applies the same steps offline to copied directories, which become a new cluster |
+//! | `service.rs` | holds the components that recovery needs |
 //!
 //! # Invariants
 //! - No group is changed before all survivors have durably excluded the lost nodes.
-//! - Each step is atomic, and is chosen from what the survivors report. So after a crash, the same
-//!   command finds what is left to do.
-//! - A shard is emptied, or continues from an inconsistent replica, only if the confirmed plan says so.
+//! - Each step is atomic and is derived from the survivors' reports, so rerunning the command after
+//!   a crash completes the remaining work.
+//! - A shard is emptied, or restarted from an inconsistent replica, only if the confirmed plan says
+//!   so.
 
 pub(crate) mod fencing;
 pub(crate) mod fork;
@@ -44,24 +50,27 @@ use crate::messages::{PeerRequest, PeerResponse};
 use crate::recovery::service::{RecoveryService, SILENCE};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a survivor may take for a step.
+/// How long a surviving node may take to execute one recovery step.
 const STEP_TIMEOUT: Timeout = Timeout::from_secs(120);
-/// A lost majority of the meta group may have admitted nodes that no survivor knows. So this many of
-/// the next ids are excluded, too.
+/// Number of seemingly unassigned node ids that are also excluded when the meta group is recovered,
+/// because its lost majority may have admitted nodes that no survivor knows about.
 const UNKNOWN_NODES: u64 = 100;
-/// Groups with replicas, then those that are split off them, then empty ones; and some to spare.
+/// Maximum number of recovery rounds. Separate rounds restart groups with replicas, groups split
+/// off from them and empty groups, and the rest are a safety margin.
 const MAX_ROUNDS: usize = 8;
 
-/// What a recovery does.
+/// A description of a recovery plan, together with the code that confirms it.
 #[derive(Clone, Debug)]
 pub struct Recovery {
-    /// For the operator: a line for each lost or readmitted node, and for each recovered group.
+    /// The plan as shown to the operator, with one line per lost node, readmitted node and
+    /// recovered group.
     pub lines: Vec<String>,
-    /// Confirms this plan and no other.
+    /// The confirmation code, which is derived from the plan so that it cannot confirm a different
+    /// one.
     pub code: String,
 }
 
-/// Plans a recovery, and executes it if `code` is that of the plan.
+/// Plans a recovery, and executes it if `code` matches the plan's confirmation code.
 pub(crate) async fn recover(
     service: &Arc<RecoveryService>,
     code: Option<&str>,
@@ -70,7 +79,7 @@ pub(crate) async fn recover(
     let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
     let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
     let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
-    // Before the plan, which fails during a split.
+    // Check for lost nodes before planning, because planning fails while a shard is being split.
     if lost.is_empty() {
         return Err(nothing_to_recover(&topology));
     }
@@ -120,7 +129,8 @@ fn nothing_to_recover(topology: &Topology) -> NodeError {
     ))
 }
 
-/// Asks all nodes of the newest topology that any of them knows, and the removed nodes that run.
+/// Collects a report from every node that responds. Contacts all nodes in the newest topology that
+/// any of them knows, as well as removed nodes that are still running.
 async fn find_survivors(
     service: &Arc<RecoveryService>,
 ) -> Result<(Arc<Topology>, Survivors), NodeError> {
@@ -136,7 +146,8 @@ async fn find_survivors(
         }
         new.retain(|id| asked.insert(*id));
         if new.is_empty() {
-            // An unfinished recovery may have excluded a node on some survivors only.
+            // Combine the exclusions of all survivors, because an interrupted recovery may have
+            // reached only some of them.
             let excluded: BTreeSet<u64> =
                 survivors.values().flat_map(|it| it.excluded.clone()).collect();
             survivors.retain(|node, _| !excluded.contains(node));
@@ -193,11 +204,13 @@ async fn execute(
     }
     let mut recovered = BTreeSet::new();
     for _ in 0..MAX_ROUNDS {
-        // Only reports from after the exclusion are final.
+        // Fetch the reports again, because lost nodes could still change the replicas until they
+        // were excluded.
         let survivors = reports(service, nodes).await?;
         let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let mut plan = Plan::new(topology.shards(), survivors)?;
-        // Groups with a leader may move to nodes that have joined meanwhile, and were not asked.
+        // Skip groups that already have a quorum, because they may be moving to newly joined nodes
+        // that were not queried.
         plan.groups.retain(|shard, _| !confirmed.is_intact(*shard) && !recovered.contains(shard));
         plan.skip_new_groups(confirmed, &lost);
         if plan.groups.is_empty() {

@@ -1,5 +1,5 @@
-//! Decides from the reports of all survivors which groups have lost their majority, and where each
-//! of them continues.
+//! Plans a recovery: uses the survivors' reports to determine which Raft groups have lost their
+//! quorum, and on which node each is restarted.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +9,15 @@ use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding, Topology};
 use crate::error::NodeError;
 use crate::messages::recovery::{Force, Replica, Survivor};
 
-/// By node.
+/// The reports of the surviving nodes, keyed by node id.
 pub(super) type Survivors = BTreeMap<u64, Survivor>;
 
 /// Where a recovered group gets its keys from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Source {
-    /// Its [best](Plan::best) surviving replica.
+    /// The keys come from the group's [best](Plan::best) surviving replica.
     Replica,
-    /// A replica of this shard, from before the group was split off it.
+    /// The keys come from a replica of the given parent shard that predates the split.
     Parent(u16),
     Nothing,
 }
@@ -25,7 +25,7 @@ pub(super) enum Source {
 /// The groups that a plan restarts from a single replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Those that have lost their majority, as in a recovery.
+    /// Only the groups that have lost their quorum, as in a recovery.
     WithoutMajority,
     /// All groups, as in a fork.
     All,
@@ -33,20 +33,22 @@ pub(super) enum Scope {
 
 pub(super) struct Plan {
     survivors: Survivors,
-    /// Includes shards that the topology does not know yet.
+    /// All known shards, including any from splits that the topology does not record yet.
     shards: ShardMap,
-    /// The groups without a majority, each with the node on which it continues.
+    /// The groups to recover, each with the node on which it restarts and the source of its keys.
     pub groups: BTreeMap<u16, (u64, Source)>,
 }
 
 impl Plan {
+    /// Plans the recovery of all groups that have lost their quorum.
+    ///
     /// # Errors
-    /// [`NodeError::Later`] while a group with a majority has yet to apply a split.
+    /// Returns [`NodeError::Later`] while a group that has a quorum has yet to apply a split.
     pub fn new(shards: ShardMap, survivors: Survivors) -> Result<Plan, NodeError> {
         Plan::of_groups(shards, survivors, Scope::WithoutMajority)
     }
 
-    /// Chooses a source for the groups in `scope`.
+    /// Builds a plan by choosing a node and a data source for each group in `scope`.
     pub fn of_groups(
         mut shards: ShardMap,
         survivors: Survivors,
@@ -79,8 +81,8 @@ impl Plan {
         self.survivors.iter().filter_map(move |(node, it)| Some((*node, it.replicas.get(&shard)?)))
     }
 
-    /// The replica that Raft would elect: a longer log of an earlier term ends with entries that were
-    /// never committed.
+    /// Returns the replica that Raft would elect. Terms are compared first, because a longer log
+    /// from an earlier term ends with entries that were never committed.
     fn newest(&self, shard: u16) -> Option<(u64, &Replica)> {
         self.newest_of(self.replicas(shard))
     }
@@ -93,8 +95,9 @@ impl Plan {
         whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
     }
 
-    /// The newest replica. If that has parts of later entries, a consistent one is better, unless it
-    /// is behind by more than their number, or by a split.
+    /// Returns the replica to recover from, which is normally the newest. If a snapshot left that
+    /// one with partial effects of later entries, a consistent replica is preferred, unless it lags
+    /// by more than that many entries or has missed a split.
     fn best(&self, shard: u16) -> Option<(u64, &Replica)> {
         let (node, newest) = self.newest(shard)?;
         let Some(horizon) = newest.horizon else { return Some((node, newest)) };
@@ -116,7 +119,8 @@ impl Plan {
         shard != META_GROUP.0 && matches!(self.shards.sharding(), Sharding::Growing(_))
     }
 
-    /// Whether a replica of `parent` still has the keys of `shard`.
+    /// Returns whether a replica of `parent` still contains the keys of `shard`, because it has not
+    /// applied that split.
     fn covers(&self, parent: u16, replica: &Replica, shard: u16) -> bool {
         let end = replica.split_off.first().copied().unwrap_or(u16::MAX);
         self.can_split(parent) && replica.last.is_some() && parent < shard && shard < end
@@ -136,8 +140,9 @@ impl Plan {
         free.cycle().nth(shard.into()).map(|(node, _)| (*node, Source::Nothing))
     }
 
-    /// The orders that can be executed now, each with its node. The meta group is first. Empty shards
-    /// are last, as the entries of other shards may still split them off.
+    /// Returns the restart orders that can be executed now, each with its target node. The meta
+    /// group comes first. Shards without data are deferred, because applying other shards' logs may
+    /// still split them off.
     pub fn orders(&self) -> Vec<(u64, Force)> {
         let has_data = self.groups.values().any(|(_, source)| *source == Source::Replica);
         let due = self.groups.iter().filter(|(shard, (_, source))| match source {
@@ -173,13 +178,14 @@ impl Plan {
             .unwrap_or(0)
     }
 
-    /// Whether a group is known, and has a majority.
+    /// Returns whether the group is known to this plan and still has a quorum.
     pub fn is_intact(&self, shard: u16) -> bool {
         self.shards.groups().any(|known| known.0 == shard) && !self.groups.contains_key(&shard)
     }
 
-    /// Skips the groups that `earlier` did not know, unless a `lost` node votes in them. They were
-    /// split off meanwhile, and other survivors may be about to create their replicas.
+    /// Drops groups that are missing from the `earlier` plan, unless a `lost` node votes in them.
+    /// They come from a concurrent split, and other survivors may be about to create their
+    /// replicas.
     pub fn skip_new_groups(&mut self, earlier: &Plan, lost: &BTreeSet<u64>) {
         let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|shard, _| {
@@ -189,13 +195,14 @@ impl Plan {
         self.groups = groups;
     }
 
-    /// The groups that lose all their keys.
+    /// Returns the groups that lose all their keys under this plan.
     pub fn emptied(&self) -> BTreeSet<u16> {
         let emptied = self.groups.iter().filter(|(_, (_, source))| *source == Source::Nothing);
         emptied.map(|(shard, _)| *shard).collect()
     }
 
-    /// The shards that continue with records of different moments.
+    /// Returns the shards that would restart from an inconsistent replica, whose records reflect
+    /// different points in time.
     pub fn inconsistent(&self) -> BTreeSet<u16> {
         let inconsistent = self.groups.iter().filter(|(shard, (_, source))| {
             let origin = if let Source::Parent(parent) = source { *parent } else { **shard };
@@ -204,7 +211,7 @@ impl Plan {
         inconsistent.map(|(shard, _)| *shard).collect()
     }
 
-    /// A line for each group: what it may lose.
+    /// Returns one line per recovered group that tells the operator which data may be lost.
     pub fn describe(&self, topology: &Topology) -> impl Iterator<Item = String> {
         let inconsistent = self.inconsistent();
         let mode = topology.mode();
@@ -251,7 +258,8 @@ mod tests {
     use super::*;
     use crate::messages::recovery::Entry;
 
-    /// The order for shard 1, of which nodes 1, 2 … have replicas with these last entries.
+    /// Returns the restart order for shard 1, given the last log entries of its replicas on nodes
+    /// 1, 2 and so on.
     fn order(voter_sets: &[&[u64]], ends: &[Option<Entry>]) -> Option<(u64, Force)> {
         let survivor = |last: &Option<Entry>| {
             let voter_sets = voter_sets.iter().map(|it| it.iter().copied().collect()).collect();

@@ -1,6 +1,8 @@
-//! Removed nodes that run during a recovery become members again, so that it can use their copies.
+//! Readmits removed nodes that are still running during a recovery, so that their replicas can be
+//! used.
 //!
-//! Such a node keeps its id: it has forgotten no vote and no entry.
+//! A readmitted node can safely keep its id, because it still has all its Raft votes and log
+//! entries.
 
 use std::collections::BTreeMap;
 
@@ -29,14 +31,14 @@ impl NodeRecord {
         topology.node(NodeId(self.id)).is_none_or(|node| node.state == NodeState::Gone)
     }
 
-    /// Its line in the plan.
+    /// Returns the line that announces this node's readmission in the recovery plan.
     pub(super) fn describe(&self) -> String {
         format!("node {} ({}): was removed; becomes a member again", self.id, self.client)
     }
 }
 
-/// The changes that make these nodes active. They come after the exclusion of the lost nodes, whose
-/// addresses these may have now.
+/// Returns the topology changes that readmit `nodes`. Apply them after excluding the lost nodes,
+/// whose addresses the readmitted nodes may now be using.
 pub(super) fn changes(nodes: &[NodeRecord]) -> Result<Vec<Change>, NodeError> {
     let mut changes = Vec::new();
     for node in nodes {
@@ -52,7 +54,7 @@ pub(super) fn changes(nodes: &[NodeRecord]) -> Result<Vec<Change>, NodeError> {
     Ok(changes)
 }
 
-/// The peer addresses of the removed nodes that send heartbeats to this one.
+/// Returns the peer addresses of removed nodes that are still sending heartbeats to this node.
 pub(super) fn running_nodes(
     service: &RecoveryService,
     topology: &Topology,

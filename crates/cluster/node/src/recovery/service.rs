@@ -1,4 +1,4 @@
-//! The parts of a member that take part in a recovery.
+//! The components of a cluster member that are needed to recover from quorum loss.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,13 +59,13 @@ impl RecoveryService {
         }
     }
 
-    /// Excludes more nodes. Durable when it returns.
+    /// Adds `nodes` to the set of excluded nodes. The change is durable when this returns.
     pub(super) async fn exclude(&self, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
         let _alone = self.replicas.lock_changes().await;
         exclusion::add(&self.context.options.data_dir, self.identity.cluster, &self.node, nodes)
     }
 
-    /// Ends this node for good: the cluster was recovered without it.
+    /// Shuts this node down permanently, because the cluster was recovered without it.
     pub(crate) async fn end_this_node(&self) {
         let _alone = self.replicas.lock_changes().await;
         let data_dir = &self.context.options.data_dir;

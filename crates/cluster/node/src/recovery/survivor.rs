@@ -1,4 +1,5 @@
-//! What each surviving node reports and does during a recovery.
+//! Handles recovery requests on a surviving node: reports its replicas, excludes lost nodes and
+//! restarts Raft groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub(crate) async fn answer(
             }
             service.meta.broadcast_topology().await;
         }
-        // In a task of its own: a broken connection must not reopen a group that is being changed.
+        // Run the restart in a separate task, so that a dropped connection cannot cause the group
+        // to be reopened while it is being rewritten.
         Request::Force(order, readmitted) => {
             spawn(force(Arc::clone(service), order, readmitted)).await.map_err(|error| {
                 NodeError::System { operation: "recover a replica", detail: error.to_string() }
@@ -53,7 +55,7 @@ fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<Entry>, NodeE
     Ok(forced::last_entry(data, shard)?.map(|id| (id.term.0, id.index.0)))
 }
 
-/// Describes the replica that a store has of `shard`.
+/// Reads the state of the local replica of `shard` for a recovery report.
 pub(super) fn replica_of(data: &EngineStore, shard: ShardId) -> Result<Replica, NodeError> {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
     Ok(Replica {
@@ -152,7 +154,8 @@ fn restart(
     let shards = |numbers: &BTreeSet<u16>| numbers.iter().copied().map(ShardId).collect();
     let heirs: BTreeSet<ShardId> = shards(&order.heirs);
     if let Some(mark) = service.clocks.mark(shard)? {
-        // As in a split: expired keys must not return.
+        // Copy the shard's clock to the shards that inherit its keys, as a split does, so that
+        // expired keys cannot reappear.
         heirs
             .iter()
             .for_each(|heir| _ = effects.set(reserved::clock_key(*heir), mark.0.to_le_bytes()));
@@ -169,12 +172,13 @@ fn restart(
     Ok(restart.write(&service.data)?)
 }
 
-/// The newest topology, without the lost nodes. The reconciler adopts the new voters of the shards.
+/// Returns the newest known topology with the lost nodes excluded. The reconciler records the
+/// shards' new voters later.
 fn recovered_topology(
     service: &RecoveryService,
     readmitted: &[NodeRecord],
 ) -> Result<Topology, NodeError> {
-    // The replica may be behind what other nodes have reported, or corrupt.
+    // The stored topology may be corrupt, or older than the one that other nodes have reported.
     let stored = stored_topology(&service.context.store).ok().flatten();
     let all = stored.into_iter().chain(service.knowledge.topology().as_deref().cloned());
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;

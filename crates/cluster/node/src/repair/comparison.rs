@@ -1,13 +1,18 @@
-//! Compares the replicas of each shard once in a scrub period.
+//! Compares the replicas of each shard once per scrub period.
+//!
+//! The leader appends a marker to the Raft log, and every replica computes a digest of its records
+//! as of that entry. Where the digests differ, the replicas list the keys and vote on each one.
 //!
 //! ```text
 //!  a mark in the log ─▶ digests at that entry ─ differ ─▶ keys of these buckets ─▶ vote on each (`rewrite.rs`)
 //! ```
 //!
-//! Digests only find keys. The vote decides, so a wrong digest can neither erase nor accuse.
+//! Digests only identify candidate keys. Because the vote makes the decision, a wrong digest can
+//! neither delete data nor mark a replica as divergent.
 //!
-//! The shared clock says which part of a shard is due, and its leader of that moment compares it. So
-//! restarts do not postpone a comparison. A node that knows of a difference compares the whole shard.
+//! The cluster clock determines which part of a shard is due, and the current leader compares it,
+//! so restarts do not postpone comparisons. A node that knows of a divergence compares the whole
+//! shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,20 +38,23 @@ use crate::tasks::{blocking, spawn};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// No shard is compared more often than this, whatever the scrub period.
 const MIN_PERIOD: Duration = Duration::from_secs(5);
-/// The longest delay before a disputed shard is compared again.
+/// Maximum delay before a shard is compared again after its replicas disagreed without a majority.
 const DISPUTE_DELAY: Duration = Duration::from_secs(600);
-/// Keys that expire within this time are left out: each replica removes them by itself.
+/// Keys that expire within this margin are not compared, because each replica removes expired keys
+/// independently.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
-/// The wanted size of a part.
+/// Target size, in bytes, of the part of a shard that one comparison covers.
 const PART_BYTES: u64 = 256 << 20;
 
 /// The task that compares replicas, one shard at a time.
 pub(crate) struct Comparer {
     service: Arc<RepairService>,
     period: Option<Duration>,
-    /// Up to where each shard is compared. A period has [`Part::WHOLE`] turns.
+    /// The time slot up to which each shard has been compared. A scrub period consists of
+    /// [`Part::WHOLE`] slots.
     turns: BTreeMap<ShardId, u64>,
-    /// Shards that wait until then, unless their state changes.
+    /// Shards whose next comparison is postponed until the given time, or until their divergence
+    /// state changes.
     delayed: BTreeMap<ShardId, (Instant, Option<Difference>)>,
 }
 
@@ -90,7 +98,8 @@ impl Comparer {
         }
     }
 
-    /// A part has `width` turns.
+    /// Runs any comparison that is due for `group`, in parts of `width` out of the shard's
+    /// `Part::WHOLE` slices.
     async fn visit(&mut self, group: &Group, width: u64) {
         let shard = group.shard();
         if self.delayed.contains_key(&shard) || !self.service.context.store.clock().is_set() {
@@ -120,7 +129,7 @@ impl Comparer {
             return Ok(());
         };
         let shard = group.shard();
-        // Spreads the shards over the period.
+        // Give each shard a different offset, so that comparisons are spread across the period.
         let offset = period * u64::from(shard.0.wrapping_mul(40_503)) / (1 << u16::BITS);
         let turn =
             (self.service.context.store.clock().running().0 + offset) / (period / Part::WHOLE);
@@ -130,7 +139,7 @@ impl Comparer {
             *done = due;
             return Ok(());
         }
-        // What was missed for a whole period is compared once.
+        // Skip whole missed periods, so that catching up compares each part only once.
         *done += (due - *done - 1) / Part::WHOLE * Part::WHOLE;
         let start = *done % Part::WHOLE;
         let end = (start + 1).next_multiple_of(width);
@@ -143,7 +152,7 @@ impl Comparer {
         Ok(())
     }
 
-    /// Compares all of a shard with a known difference.
+    /// Compares an entire shard whose replicas are known to have diverged.
     async fn compare_again(
         &self,
         group: &Group,
@@ -158,7 +167,8 @@ impl Comparer {
             outcome.add(compare(service, group, Part(start..start + width)).await?);
         }
         let state = outcome.disputed.map(|_| Difference::Disputed);
-        // An absent voter may be the one that decides a dispute, or causes it.
+        // Deciding whether a dispute exists requires all voters, because an absent one may resolve
+        // it or be its cause.
         let needs_all = state.is_some() || known == Difference::Disputed;
         if outcome.outvoted.contains(&node.0)
             || outcome.absent.contains(&node.0)
@@ -171,7 +181,8 @@ impl Comparer {
             };
         }
         if known == Difference::Odd && shard != META_GROUP && service.context.host.is_quiet(shard) {
-            // The write path may have cached the length of a collection.
+            // Reset the write path, which may have cached a collection length from the divergent
+            // data.
             service.context.host.renew(shard);
         }
         let update = |old| if old == Some(known) { state } else { old };

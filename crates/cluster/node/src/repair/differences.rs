@@ -1,9 +1,10 @@
-//! The shards whose replicas are known to differ. The file `cluster.differences` keeps them over a
-//! restart.
+//! Tracks the shards whose replicas are known to have diverged. The file `cluster.differences`
+//! preserves this state across restarts.
 //!
 //! # Invariant
-//! - An odd replica answers no client and accepts no leadership, until a comparison of all its records
-//!   finds it right. It still votes, and stores entries.
+//! - A replica that differs from the majority (`Odd`) serves no clients and accepts no leadership
+//!   transfer until a comparison of all its records confirms that it is correct. It continues to
+//!   vote and to store log entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::repair::service::RepairService;
 use crate::tasks::{blocking, spawn};
 
 const FILE: &str = "cluster.differences";
-/// Interval between the attempts of an odd replica to hand over.
+/// Interval between a divergent replica's attempts to transfer its leadership away.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 type ByShard = BTreeMap<u16, Difference>;
@@ -29,7 +30,7 @@ pub(crate) struct Differences {
     context: NodeContext,
     node: NodeId,
     shards: Mutex<ByShard>,
-    /// Held while the file is written.
+    /// Serializes writes to the `cluster.differences` file.
     saving: Mutex<()>,
 }
 
@@ -56,7 +57,8 @@ impl Differences {
         self.shards.lock().get(&shard.0).copied()
     }
 
-    /// Returns whether the state has changed.
+    /// Applies `change` to the divergence state of `shard` in memory, and returns whether the state
+    /// changed.
     fn change(
         &self,
         shard: ShardId,
@@ -78,7 +80,8 @@ impl Differences {
     }
 }
 
-/// Returns the shards whose replicas in a stopped directory are known to be odd.
+/// Returns the shards whose replicas are marked as divergent in the data directory of a stopped
+/// node.
 pub(crate) fn odd_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId> {
     let odd = load(data_dir, node).into_iter().filter(|(_, it)| *it == Difference::Odd);
     odd.map(|(shard, _)| ShardId(shard)).collect()
@@ -87,7 +90,7 @@ pub(crate) fn odd_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId> {
 fn load(data_dir: &DataDir, node: NodeId) -> ByShard {
     let bytes = data_dir.read(FILE).ok().flatten().unwrap_or_default();
     let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
-    // The node may have replaced the one that wrote the file.
+    // Ignore a file written under another node id, because this node may have replaced that one.
     saved.filter(|(writer, _)| *writer == node.0).unwrap_or_default().1
 }
 
@@ -95,7 +98,7 @@ fn save(data_dir: &DataDir, node: NodeId, shards: &ByShard) -> Result<(), NodeEr
     data_dir.replace(FILE, &serde_json::to_vec(&(node.0, shards)).unwrap_or_default())
 }
 
-/// For a node that has not started yet.
+/// Durably marks the local replica of `shard` as divergent. For use before the node has started.
 pub(crate) fn save_as_odd(
     data_dir: &DataDir,
     node: NodeId,
@@ -106,7 +109,7 @@ pub(crate) fn save_as_odd(
     save(data_dir, node, &shards)
 }
 
-/// Changes and saves the state of a shard. Returns whether it has changed.
+/// Updates and persists the divergence state of a shard. Returns whether the state changed.
 pub(super) async fn change(
     service: &Arc<RepairService>,
     shard: ShardId,
@@ -118,7 +121,7 @@ pub(super) async fn change(
     service.heartbeats.now.notify_one();
     spawn(hand_over_while_odd(Arc::clone(service), shard));
     let service = Arc::clone(service);
-    // A panic has been logged.
+    // The only possible error is a panic in the blocking task, which has already been logged.
     let _ = blocking("save differences", move || service.differences.save()).await;
     true
 }
@@ -134,7 +137,8 @@ pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) 
     }
 }
 
-/// An odd replica may win an election, if only it has all entries.
+/// Keeps transferring leadership away while the local replica is divergent. Such a replica can
+/// still win an election if it is the only one with all log entries.
 pub(super) async fn hand_over_while_odd(service: Arc<RepairService>, shard: ShardId) {
     while service.context.shards.of(shard).is_odd() && !service.lifetime.is_stopping() {
         if let Ok(group) = service.node.group(shard)

@@ -1,8 +1,9 @@
-//! The digest of a replica: its records are divided into buckets by their keys, and each bucket has
-//! the sum of their hashes.
+//! Computes digests for comparing replicas. Records are assigned to buckets by key, and each bucket
+//! stores the sum of its records' hashes.
 //!
-//! A hash covers what a client can see: keyspace, key, type, deadline and plain value. So neither the
-//! order of the log, nor compaction, compression or the version of a record changes a digest.
+//! A hash covers only what a client can observe: the keyspace, key, type, expiry time and
+//! uncompressed value. A digest is therefore unaffected by log order, compaction, compression and
+//! record versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,17 +13,19 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const BUCKETS: u64 = 1024;
-/// Approximate memory of a listed record, without its key.
+/// Approximate memory overhead of one record in a key listing, in bytes, excluding the key itself.
 const LISTED_BYTES: u64 = 64;
-/// Memory for the records that one pass lists, unless a single bucket needs more.
+/// Memory limit in bytes for the key listing of one pass. It is exceeded only if a single bucket is
+/// larger.
 pub(super) const MAX_LISTING: u64 = 8 << 20;
 
-/// A fraction of the slots of a shard. A large shard is compared in parts, so no snapshot lasts long.
+/// A contiguous fraction of a shard's hash slots. A large shard is compared in several such parts,
+/// so that no snapshot is held for long.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Part(pub Range<u64>);
 
 impl Part {
-    /// The denominator.
+    /// The number of equal slices into which a shard is split, so that `0..WHOLE` covers all of it.
     pub(super) const WHOLE: u64 = 64;
 
     pub(super) fn of(&self, sections: &Range<u16>) -> Range<u16> {
@@ -53,7 +56,8 @@ impl RecordHash {
     }
 }
 
-/// For each bucket with records: the sum of their hashes, and the size of their listing.
+/// Maps each non-empty bucket to the sum of its record hashes and the size of its key listing in
+/// bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Digest(BTreeMap<u16, (u64, u64)>);
 
@@ -65,7 +69,8 @@ impl Digest {
     }
 }
 
-/// The buckets that are not equal in all digests, in sets that one pass can list.
+/// Returns the buckets on which the digests disagree, grouped into sets small enough to be listed
+/// in one pass.
 pub(super) fn differing_buckets(digests: &[&Digest]) -> Vec<BTreeSet<u16>> {
     let all: BTreeSet<u16> = digests.iter().flat_map(|digest| digest.0.keys()).copied().collect();
     let mut sets: Vec<(u64, BTreeSet<u16>)> = Vec::new();
@@ -86,7 +91,7 @@ pub(super) fn differing_buckets(digests: &[&Digest]) -> Vec<BTreeSet<u16>> {
     sets.into_iter().map(|(_, set)| set).collect()
 }
 
-/// The keys that do not have the same hash in all listings.
+/// Returns the keys that are missing from some listings or whose hashes differ between them.
 pub(super) fn differing_keys(listings: &[WriteBatch]) -> WriteBatch {
     let mut agreeing = BTreeMap::new();
     for record in listings.iter().flat_map(WriteBatch::operations) {

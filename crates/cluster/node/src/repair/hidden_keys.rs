@@ -1,7 +1,12 @@
-//! Collects candidates for the keys of corrupt records. The store picks the one that fits its index.
+//! Identifies hidden keys, which are keys that cannot be read because their record is corrupt.
 //!
-//! A key of this replica is also on any replica that is not behind it, unless an entry that is not
-//! applied here has removed it. The search needs no log, as the corrupt record may be blocking it.
+//! This module collects candidate keys, and the store selects the one that matches its index. Every
+//! key of this replica also exists on any replica that is at least as up to date, unless a log
+//! entry that has not been applied here deletes it. Other replicas and the unapplied entries
+//! therefore supply the candidates.
+//!
+//! The search does not go through the Raft log, because the corrupt record may be preventing
+//! entries from being applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,10 +24,10 @@ use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::tasks::{blocking, spawn};
 
-/// Bytes of entries that are read at once.
+/// Number of bytes of Raft log entries to read per batch.
 const READ_AT_ONCE: u64 = 1 << 20;
 
-/// How many of the other nodes have searched their keys.
+/// How many of the other nodes took part in a search for the keys of corrupt records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Searched {
     NoNode,
@@ -30,11 +35,12 @@ pub(super) enum Searched {
     AllNodes,
 }
 
-/// What is known of a candidate.
+/// The evidence that a candidate key should exist in this replica.
 #[derive(Clone, Copy, Default)]
 struct Evidence {
     is_on_peer: bool,
-    /// Whether the first unapplied entry with the key removes it. `None` if there is no such entry.
+    /// Whether the first unapplied log entry that touches the key deletes it, or `None` if there is
+    /// no such entry.
     is_removed_next: Option<bool>,
 }
 
@@ -45,7 +51,8 @@ fn hidden(diagnosis: &Diagnosis) -> Option<&HiddenKey> {
     if let Diagnosis::Hidden(hidden) = diagnosis { Some(hidden) } else { None }
 }
 
-/// Replaces hidden keys by known ones, as far as possible.
+/// Tries to identify the unreadable keys in `diagnoses`, first locally and then by searching other
+/// replicas.
 pub(super) async fn identify(
     service: &Arc<RepairService>,
     diagnoses: Vec<Diagnosis>,
@@ -67,7 +74,8 @@ pub(super) async fn identify(
         Survey::begin(service, peers, |session| Request::Search { session, clues, applied }).await;
     let found = survey.pass(Pass::All).await;
     spawn(survey.end());
-    // A replica that is behind this one has not searched.
+    // A peer skips shards on which it lags behind this node, so check which shards were actually
+    // searched.
     let is_searched =
         |shard: ShardId| found.iter().any(|(it, _)| it.applied.contains_key(&shard.0));
     let are_all_searched = groups.iter().all(|group| is_searched(group.shard()));
@@ -82,7 +90,8 @@ pub(super) async fn identify(
     ))
 }
 
-/// Tries the checksums. For keys whose hashes are known, also the remains of the records and the logs.
+/// Identifies unreadable keys from local data only. Tries correction by checksum first and then,
+/// for keys whose hash is known, the remains of the record and the unapplied log entries.
 fn identify_alone(store: &KvStore, diagnoses: Vec<Diagnosis>) -> Vec<Diagnosis> {
     let diagnoses = resolve(diagnoses, |hidden| store.identify(hidden, &[&hidden.corrected()?]));
     let diagnoses = resolve(diagnoses, |hidden| {
@@ -112,7 +121,8 @@ fn identify_with(
     }
     resolve(diagnoses, |hidden| {
         let apparent = hidden.apparent();
-        // A key that is set next may be new. The others must exist here.
+        // A key that the next unapplied entry sets may be new, whereas all other candidates must
+        // already exist in this replica.
         let certain = candidates.those(hidden, |_, it| it.is_removed_next != Some(false));
         let likely =
             candidates.those(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));

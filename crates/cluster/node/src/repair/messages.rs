@@ -1,11 +1,11 @@
-//! The requests between replicas that compare and repair their records.
+//! The protocol that replicas use to compare and repair their records.
 //!
 //! ```text
 //!  request    'P' │ a line of JSON │ records, encoded as effects
 //!  response         a line of JSON │ records
 //! ```
 //!
-//! A request may arrive late or twice.
+//! Requests can be delayed or duplicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,47 +27,49 @@ use crate::repair::service::RepairService;
 use crate::tasks::blocking;
 use crate::timeouts::MAJORITY_TIMEOUT;
 
-/// The first byte of a request.
+/// The tag byte that starts every repair request.
 pub(crate) const REPAIR_REQUEST: u8 = b'P';
 /// Timeout of a request that reads no records.
 const SHORT_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Begins a session for a comparison, whose mark follows.
+    /// Opens a comparison session, which waits for its marker entry to appear in the Raft log.
     Compare {
         session: SessionId,
         shard: u16,
         part: Part,
         expired_by: u64,
     },
-    /// Asks the leader to propose the mark of a comparison.
+    /// Asks the leader to propose the marker entry at which the replicas are compared.
     Mark {
         session: SessionId,
         shard: u16,
     },
-    /// Begins a session that searches for hidden keys, in the shards that have applied these entries.
+    /// Opens a session that searches for the keys of corrupt records. Only shards that have reached
+    /// the indexes in `applied` are searched.
     Search {
         session: SessionId,
         #[serde(with = "Clues")]
         clues: KeyClues,
         applied: BTreeMap<u16, u64>,
     },
-    /// Continues a pass over the records of a session. Answered by whether it is complete.
+    /// Advances a session's scan of the records. The response says whether the scan is complete.
     Step(SessionId, Pass),
-    /// Asks for what a complete pass has found.
+    /// Asks for the results of a completed scan.
     Findings(SessionId, Pass),
     End(SessionId),
-    /// Asks the leader to write the attached keys again.
+    /// Asks the leader to rewrite the attached keys with the records that the voters agree on.
     Rewrite {
         shard: u16,
     },
-    /// Asks a voter for its records of the attached keys, once it has applied this entry.
+    /// Asks a voter to return its records for the attached keys, once it has applied the log up to
+    /// index `applied`.
     Vote {
         shard: u16,
         applied: u64,
     },
-    /// A record of the receiver differs from that of a majority.
+    /// Tells the receiver that one of its records differs from the majority's version.
     Outvoted {
         shard: u16,
     },
@@ -93,7 +95,8 @@ impl Request {
         Ok(self.exchange(service, to, &WriteBatch::new()).await?.0)
     }
 
-    /// As [`send`](Request::send), with records in both directions.
+    /// Sends the request like [`send`](Request::send), but attaches `keys` and also returns the
+    /// records in the response.
     pub(super) async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
         service: &Arc<RepairService>,
@@ -134,7 +137,8 @@ pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {
     leader.ok_or_else(|| later("there is no leader"))
 }
 
-/// Repairs must not use the space that removals need.
+/// Fails if the group's disks are full, because repairs must not consume the space reserved for
+/// deletions.
 pub(super) fn check_space(group: &Group) -> Result<(), NodeError> {
     if group.can_grow() { Ok(()) } else { Err(later("the disks are full")) }
 }

@@ -1,5 +1,9 @@
 //! Finds records that are corrupt or differ between replicas, and repairs them.
 //!
+//! Corruption is found by the scrubber or by any read, and divergence by comparing digests of the
+//! replicas. In both cases the voters read the affected keys, and the leader rewrites them with the
+//! correct records. If a corrupt record cannot be repaired this way, the whole node is replaced.
+//!
 //! ```text
 //!  the scrub, or any read ─▶ corrupt place ─▶ its key ─┐
 //!                                  │                   ├─▶ the voters read the key ─▶ the leader writes it again
@@ -7,23 +11,23 @@
 //!                                  └ no node knows the key, or the device cannot read ─▶ the node is replaced
 //! ```
 //!
-//! A repair is a write like any other: it is ordered with the other writes of the key, and
-//! committed by a majority.
+//! A repair is an ordinary write, so it is ordered with the other writes to the key and committed
+//! by a quorum.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `scrub.rs` | reads all records from time to time |
-//! | `repairer.rs`, `hidden_keys.rs` | repairs corrupt records; finds their keys |
-//! | `comparison.rs`, `digest.rs` | compares replicas at one entry of their log |
-//! | `differences.rs` | a replica that differs serves no client |
-//! | `rewrite.rs`, `verdict.rs` | writes keys again; with which records |
-//! | `messages.rs`, `sessions.rs`, `survey.rs` | requests to other replicas; passes over their records, on each side |
-//! | `quarantine.rs` | corrupt places that the next start must not read |
-//! | `replacement_request.rs` | a running node with corrupt keys asks to be replaced |
-//! | `opening.rs` | corrects flipped bits that keep the store from opening |
-//! | `replacement.rs` | at its start, a corrupt node becomes a new, empty one |
+//! | `scrub.rs` | periodically reads all records |
+//! | `repairer.rs`, `hidden_keys.rs` | identify the keys of corrupt records and repair them |
+//! | `comparison.rs`, `digest.rs` | compare replicas at the same log entry |
+//! | `differences.rs` | keeps a divergent replica from serving clients |
+//! | `rewrite.rs`, `verdict.rs` | choose the correct records and rewrite them |
+//! | `messages.rs`, `sessions.rs`, `survey.rs` | requests to other replicas, and both sides of a remote scan |
+//! | `quarantine.rs` | records corrupt locations that the next startup must not read |
+//! | `replacement_request.rs` | requests the replacement of a running node with corrupt keys |
+//! | `opening.rs` | corrects flipped bits that prevent the store from opening |
+//! | `replacement.rs` | turns a corrupt node into a new, empty one at startup |
 //! | `rollback.rs` | detects a disk that was rolled back to an older state |
-//! | `service.rs` | the parts of a member that compare and repair records |
+//! | `service.rs` | holds the components that comparison and repair need |
 //!
 //! # Invariant
 //! - A corrupt record is never returned to a client.

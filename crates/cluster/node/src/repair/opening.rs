@@ -1,8 +1,10 @@
-//! Opens a store despite flipped bits. No other node can repair a store that does not open, so the
-//! checksum of the record finds the bit.
+//! Opens a store, correcting single-bit errors that would prevent it from opening. Other nodes
+//! cannot repair a store that is not open, so the flipped bit is located using the record's
+//! checksum.
 //!
 //! # Invariant
-//! - A replica with a corrected key is odd: it serves no client until the others have confirmed it.
+//! - A replica with a corrected record is marked as divergent, and serves no clients until the
+//!   other replicas have confirmed its data.
 
 use aryavarth::{Error, FlippedBit, KvStore, Options};
 
@@ -12,14 +14,16 @@ use crate::files::identity_file::{IdentityFile, Phase};
 use crate::files::saved_topology;
 use crate::reserved;
 
-/// Each correction repeats the opening. With more flipped bits, the node is replaced.
+/// Maximum number of flipped bits to correct at startup, each of which requires reopening the
+/// store. A node with more is replaced.
 const MAX_CORRECTIONS: usize = 32;
 
 pub(super) fn open(data_dir: &DataDir, options: &Options) -> Result<KvStore, Error> {
     let open = || KvStore::open_with(data_dir.directory(), options.clone());
     for _ in 0..MAX_CORRECTIONS {
         match open() {
-            // A device may fail once. What it cannot read twice is lost.
+            // Retry once, because a read error may be transient. Data that is unreadable twice is
+            // considered lost.
             Err(error) if error.is_unreadable() => break,
             Err(error) => correct(data_dir, options, &error).ok_or(error)?,
             opened => return opened,
@@ -28,7 +32,8 @@ pub(super) fn open(data_dir: &DataDir, options: &Options) -> Result<KvStore, Err
     open()
 }
 
-/// `None` if the corruption stays.
+/// Tries to fix `corruption` by restoring a single flipped bit. Returns `None` if it cannot be
+/// corrected.
 fn correct(data_dir: &DataDir, options: &Options, corruption: &Error) -> Option<()> {
     let bit = FlippedBit::find(data_dir.directory(), options, corruption)?;
     let Phase::Member { node, .. } = IdentityFile::read(data_dir).ok()??.phase else { return None };

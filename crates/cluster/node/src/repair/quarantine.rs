@@ -1,5 +1,5 @@
-//! Quarantine: corrupt places that hold nothing of use. The next start must not read them, or it
-//! would fail there.
+//! Quarantines corrupt regions of the log that no longer hold useful data, so that the next startup
+//! does not read them and fail.
 //!
 //! ```text
 //!  scrub: no live record there ────────────┐
@@ -8,7 +8,7 @@
 //!  an entry that is not applied yet ───────▶ it never can be: the node asks to be replaced (`replacement_request.rs`)
 //! ```
 //!
-//! A follower that needs purged entries gets a snapshot.
+//! A follower that still needs the purged Raft entries receives a snapshot instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use crate::health::local::LocalHealth;
 use crate::lifetime::Lifetime;
 use crate::tasks::blocking;
 
-/// Delay before a place is tried again.
+/// Delay before retrying to quarantine a corrupt region.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Consecutive failures before the node asks to be replaced.
+/// Number of consecutive quarantine failures after which the node asks to be replaced.
 const MAX_FAILURES: u32 = 5;
 
-/// The task that quarantines corrupt places, one at a time.
+/// The background task that quarantines corrupt regions of the log, one at a time.
 pub(crate) struct Quarantiner {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
@@ -36,7 +36,7 @@ pub(crate) struct Quarantiner {
     repairs: Arc<Repairs>,
     corruption: Arc<CorruptionReports>,
     health: Arc<LocalHealth>,
-    /// Consecutive failures.
+    /// The number of consecutive failed quarantine attempts.
     failures: u32,
 }
 
@@ -71,7 +71,8 @@ impl Quarantiner {
                 continue;
             };
             let quarantined = self.quarantine(&corruption).await;
-            // If it is tried again, it comes last.
+            // Dequeue the region. If it needs another attempt, it is added to the back of the queue
+            // below.
             self.repairs.to_quarantine.lock().retain(|known| known.place() != corruption.place());
             self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
@@ -87,8 +88,8 @@ impl Quarantiner {
                     continue;
                 }
                 Ok(Quarantined::Needed(_) | Quarantined::NotYet) => {}
-                // For example a group that has stopped and cannot be reopened, because its log is
-                // corrupt.
+                // Give up on persistent failures, such as a stopped Raft group that cannot be
+                // reopened because its log is corrupt.
                 Err(_) if self.failures >= MAX_FAILURES && self.health.has_disk_space() => {
                     self.corruption.ask_for_replacement(&corruption);
                     self.failures = 0;
@@ -118,9 +119,10 @@ impl Quarantiner {
         Ok(blocking("have a checkpoint written", move || store.quarantine(&corruption)).await??)
     }
 
-    /// Purges a log up to an entry, as far as it is applied.
+    /// Purges a shard's Raft log up to index `last`, but not beyond the applied index.
     async fn purge_up_to(&self, shard: ShardId, last: EntryIndex) -> Result<(), NodeError> {
-        // Without a group, the entries are remnants of a dropped replica, and about to be removed.
+        // If the Raft group no longer exists, the entries belong to a dropped replica and are about
+        // to be deleted anyway.
         let Ok(group) = self.node.group(shard) else { return Ok(()) };
         Ok(group.purge(last).await?)
     }

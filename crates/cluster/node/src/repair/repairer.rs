@@ -16,29 +16,31 @@ use crate::repair::service::RepairService;
 use crate::reserved;
 use crate::tasks::blocking;
 
-/// Interval at which the store is asked for corrupt places, and the first delay of a retry.
+/// Interval at which the store is polled for corrupt records. Also the initial retry delay.
 const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(16);
-/// Most places that are repaired together.
+/// Maximum number of corrupt records that are repaired in one batch.
 const MAX_PLACES: usize = 4096;
-/// The node asks to be replaced if searches on all other nodes do not find a key for this long.
+/// How long searches on all other nodes may fail to identify a corrupt record's key before this
+/// node asks to be replaced.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
-/// The same if some nodes do not answer.
+/// How long to search for a corrupt record's key before asking to be replaced, when only some of
+/// the other nodes respond.
 const PARTIAL_SEARCH_TIME: Duration = Duration::from_secs(25);
 
 #[derive(Clone)]
 struct Place {
     error: Error,
-    /// Whether a key needed the record.
+    /// Whether the corrupt record was found to hold the current value of a key.
     was_live: bool,
     key: Option<(KeyspaceNumber, Vec<u8>)>,
-    /// When another node first failed to find the key.
+    /// When a search on other nodes first failed to identify the record's key.
     missed_since: Option<Instant>,
 }
 
 pub(crate) struct Repairer {
     service: Arc<RepairService>,
-    /// By their descriptions.
+    /// The corrupt records awaiting repair, keyed by the description of their location.
     places: BTreeMap<String, Place>,
 }
 
@@ -73,7 +75,8 @@ impl Repairer {
             let unrepaired = self.places.values().filter(|place| place.was_live).count();
             self.service.corruption.counts().unrepaired.store(unrepaired as u64, Ordering::Relaxed);
             if was_full && self.places.len() < MAX_PLACES {
-                // The store has not noted all.
+                // The list was full, so the store may not have recorded every corrupt record. Scrub
+                // to find the rest.
                 self.service.corruption.repairs.look();
             }
             due = Instant::now() + delay;
@@ -104,7 +107,8 @@ impl Repairer {
             }
         }
         for (shard, keys) in &by_shard {
-            // Without a group, the keys are remnants of a dropped replica, and about to be removed.
+            // If the Raft group no longer exists, the keys belong to a dropped replica and are
+            // about to be deleted anyway.
             if let Ok(group) = self.service.node.group(*shard) {
                 outcome = rewrite::request(&self.service, &group, keys).await.and(outcome);
             }
@@ -116,7 +120,7 @@ impl Repairer {
         self.finish(&diagnoses).await.and(outcome)
     }
 
-    /// A diagnosis for each place.
+    /// Diagnoses each pending corrupt record, and logs those that are newly found to be live.
     async fn examine(&mut self) -> Result<Vec<Diagnosis>, NodeError> {
         let store = self.service.context.store.clone();
         let errors: Vec<Error> = self.places.values().map(|place| place.error.clone()).collect();
@@ -134,7 +138,8 @@ impl Repairer {
         Ok(diagnoses)
     }
 
-    /// Keeps the places that no key needs any more from stopping the next start.
+    /// Restores or quarantines corrupt records that are no longer live, so that they cannot make
+    /// the next startup fail.
     async fn finish(&mut self, diagnoses: &[Diagnosis]) -> Result<(), NodeError> {
         let dead = self.places.values().zip(diagnoses).filter(|(_, it)| !is_live(it));
         let dead: Vec<_> =
@@ -151,7 +156,8 @@ impl Repairer {
                     needs_checkpoint |= place.was_live;
                 }
             }
-            // The last checkpoint refers to the record, and a start would not know its key.
+            // Write a new checkpoint if the last one still refers to a corrupt record, whose key
+            // could not be read at startup.
             needs_checkpoint.then(|| store.checkpoint()).transpose().map(|_| dead)
         });
         for (place, _) in finished.await?? {
@@ -171,7 +177,8 @@ fn is_live(diagnosis: &Diagnosis) -> bool {
 
 impl Place {
     fn note_hidden(&mut self, service: &RepairService, searched: Searched) {
-        // The index has the key, so a start need not read the record.
+        // The record can be quarantined, because its index entry makes reading it at startup
+        // unnecessary.
         service.corruption.quarantine_later(&self.error);
         let limit = match searched {
             Searched::NoNode => return,
@@ -183,7 +190,8 @@ impl Place {
         }
     }
 
-    /// Restores the corrupt bytes, if the key still has their value and the header is intact.
+    /// Repairs the corrupt record in place, provided that its header is intact and the key still
+    /// has the same value.
     fn restore(&self, store: &KvStore) -> Option<Repaired> {
         let (keyspace, key) = self.key.as_ref()?;
         let value = store.read_in(*keyspace, key, |entry| entry.value.to_vec()).ok()??;

@@ -1,5 +1,5 @@
-//! Replacement of a node whose store cannot be repaired: the cluster removes the node, and its
-//! directory becomes a new, empty one, which the other nodes fill.
+//! Replaces a node whose store cannot be repaired. The cluster removes the node, and its directory
+//! rejoins as a new, empty node that receives its data from the others.
 //!
 //! ```text
 //!  member ─▶ replacing ─ a member removes the old node, and admits the new one
@@ -8,15 +8,14 @@
 //! ```
 //!
 //! # Invariants
-//! - The corrupt store is moved aside as a whole, with its identity file, after the other nodes
-//!   have agreed. Nothing of it is deleted.
-//! - An interrupted replacement continues at the next start: a node that asks twice gets the same
-//!   id, and a store is moved only once.
-//! - The other nodes agree only if every shard of the node has other voters, and a majority of them
-//!   answers.
-//! - From the first request on, no process opens the store as the old node: a removed node never
-//!   votes again. Only an operator can revert this (`on-damage = "stop"`), and then the complete
-//!   old store votes.
+//! - The corrupt store is moved aside together with its identity file, and only after the other
+//!   nodes have agreed. None of it is deleted.
+//! - An interrupted replacement resumes at the next startup. A repeated request yields the same
+//!   node id, and the store is moved only once.
+//! - The other nodes agree only if every shard on the node has a reachable quorum without it.
+//! - Once the first request has been sent, no process opens the store as the old node, so a removed
+//!   node never votes again. Only an operator can revert this (`on-damage = "stop"`), in which case
+//!   the node votes with its complete old store.
 
 use std::io;
 use std::sync::Arc;
@@ -38,14 +37,14 @@ use crate::messages::addresses::Claim;
 use crate::options::ClusterOptions;
 use crate::repair::{opening, rollback};
 
-/// The start of the name of a folder with a corrupt store.
+/// Name prefix of the directory to which a corrupt store is moved.
 const ASIDE: &str = "damaged-node-";
 
-/// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
-/// data. A node that starts at a new address first waits until the cluster accepts it there.
+/// Opens a node's store. If the store is corrupt and other nodes have all its data, the node is
+/// replaced first. A node that starts at a new address waits until the cluster accepts it there.
 ///
 /// # Errors
-/// As [`KvStore::open_with`], or why the node cannot be replaced.
+/// Fails for the same reasons as [`KvStore::open_with`], or if the node cannot be replaced.
 pub async fn open_or_replace(
     options: &ClusterOptions,
     on_damage: OnCorruption,
@@ -55,7 +54,7 @@ pub async fn open_or_replace(
     version_file::check_directory(options)?;
     unfinished_fork::refuse(&options.data_dir)?;
     claims::await_acceptance(options, start).await?;
-    // Nothing may expire by the clock of this host alone.
+    // Use cluster time, so that this host's clock alone cannot expire keys.
     let store = store.timekeeper(Timekeeper::Cluster);
     let data_dir = &options.data_dir;
     let replaces = on_damage == OnCorruption::Replace;
@@ -63,7 +62,7 @@ pub async fn open_or_replace(
         Some(_) if replaces => {
             replace(options, &store, start, "found while the node ran").await?;
         }
-        // The node goes on with what is intact.
+        // Replacement is disabled, so restore the old identity and keep serving the intact data.
         Some(identity_file) if has_store(data_dir) => identity_file.write(data_dir)?,
         Some(_) => return Err(NodeError::awaits_replacement(data_dir.directory())),
         None => {}
@@ -97,7 +96,8 @@ pub async fn open_or_replace(
     }
 }
 
-/// The identity file before the replacement began; `None` if none has begun.
+/// Returns the identity file as it was before the replacement began, or `None` if no replacement is
+/// in progress.
 pub(crate) fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
     let Phase::Replacing { cluster, shards, former: node, incarnation, replicas } =
         identity_file.phase
@@ -107,10 +107,10 @@ pub(crate) fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
     Some(IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } })
 }
 
-/// Marks the directory of a member for replacement, and returns the new identity file.
+/// Marks a member's data directory for replacement, and returns the new identity file.
 ///
 /// # Errors
-/// [`NodeError::Refused`] if the node cannot be replaced. Nothing has changed then.
+/// Returns [`NodeError::Refused`], without changing anything, if the node cannot be replaced.
 pub(crate) fn prepare(
     data_dir: &DataDir,
     identity_file: IdentityFile,
@@ -119,7 +119,8 @@ pub(crate) fn prepare(
     let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
         return Err(NodeError::NoCluster);
     };
-    // If there are other nodes, they know better whether this replica is still the only one.
+    // Refuse locally only in a single-node cluster. Otherwise the other nodes know better whether
+    // this is still the only replica.
     if let Some(shard) = alone(topology, node).filter(|_| topology.nodes().len() == 1) {
         return Err(NodeError::Refused(only_replica(node, shard)));
     }
@@ -131,11 +132,11 @@ pub(crate) fn prepare(
     Ok(identity_file)
 }
 
-/// Turns the directory of a corrupt node into a new node. Waits for the other nodes until they
-/// agree or refuse.
+/// Turns the directory of a corrupt node into a new, empty node. Waits until the cluster approves
+/// or rejects the replacement.
 ///
 /// # Errors
-/// Why they refuse. The directory is then unchanged.
+/// Fails if the cluster rejects the replacement, in which case the directory is unchanged.
 async fn replace(
     options: &ClusterOptions,
     store: &Options,
@@ -143,7 +144,7 @@ async fn replace(
     corruption: &str,
 ) -> Result<(), NodeError> {
     let data_dir = &options.data_dir;
-    // Another process could still act as the old node.
+    // Lock the directory, so that no other process can be running as the old node.
     let _shut = KvStore::lock_directory(data_dir.directory(), store)?;
     let found = IdentityFile::read(data_dir)?.ok_or(NodeError::NoCluster)?;
     let known = saved_topology::read(data_dir).ok_or(NodeError::NoCluster)?;
@@ -168,7 +169,8 @@ async fn replace(
         {
             Ok(welcome) => welcome,
             Err(error) => {
-                // If the store was moved aside before a crash, the old node cannot go on.
+                // Restore the old identity only if the store is still there, because an attempt
+                // before a crash may have moved it aside.
                 if has_store(data_dir) {
                     before.write(data_dir)?;
                 }
@@ -180,10 +182,10 @@ async fn replace(
     joining::once_there_is_room(write).await.map(drop)
 }
 
-/// Whether the cluster has admitted the node, and has not yet given it a replica. During a
-/// replacement, that begins when the old store is moved aside.
+/// Returns whether the node has been admitted but has not received a replica yet. During a
+/// replacement, this state begins when the old store is moved aside.
 fn awaits_first_replica(data_dir: &DataDir) -> bool {
-    // Opening the store reports an unreadable identity file.
+    // Ignore an unreadable identity file here, because opening the store reports it.
     let Ok(Some(identity_file)) = IdentityFile::read(data_dir) else { return false };
     match identity_file.phase {
         Phase::Replacing { .. } => !has_store(data_dir),
@@ -192,13 +194,14 @@ fn awaits_first_replica(data_dir: &DataDir) -> bool {
     }
 }
 
-/// Whether the node has moved its store aside, and has no replica yet.
+/// Returns whether the node has moved a corrupt store aside and is still waiting for its first new
+/// replica.
 pub fn is_being_replaced(data_dir: &DataDir) -> bool {
     let names = data_dir.disk().list(data_dir.directory()).unwrap_or_default();
     names.iter().any(|name| name.starts_with(ASIDE)) && awaits_first_replica(data_dir)
 }
 
-/// Whether the store has not been moved aside yet.
+/// Returns whether the store is still in the data directory, rather than moved aside.
 fn has_store(data_dir: &DataDir) -> bool {
     matches!(KvStore::folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
 }
@@ -217,8 +220,9 @@ fn put_aside(
         if let Some(from) = KvStore::folder(&**disk, directory)? {
             disk.rename(&from, &to.join(from.file_name().unwrap_or_default()))?;
         }
-        // Both are synced before the identity file names the new node, which must never find the
-        // old store. An earlier attempt may have moved the store, and ended before these syncs.
+        // Sync both directories before the identity file names the new node, which must never see
+        // the old store. Do so even if nothing was moved, because an earlier attempt may have
+        // stopped between the rename and the syncs.
         disk.sync_directory(&to)?;
         disk.sync_directory(directory)
     };
@@ -289,7 +293,7 @@ mod tests {
         let shards = known.shards().sharding();
         let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
-        // The first attempt ends between the rename and the syncs.
+        // Make the first attempt fail between the rename and the directory syncs.
         disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Kept));
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap_err();
         assert!(!has_store(&data_dir));
@@ -338,7 +342,8 @@ mod tests {
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
         let refused = prepare(&data_dir, identity_file, &known).unwrap_err();
         assert!(refused.to_string().contains("the only replica of shard 0"), "{refused}");
-        // The known topology may be old. Other nodes may have replicas by now.
+        // With a second node, replacement is attempted, because the saved topology may be stale and
+        // that node may have replicas by now.
         known.apply(&Change::AddNode(node(2))).unwrap();
         prepare(&data_dir, identity_file, &known).unwrap();
     }

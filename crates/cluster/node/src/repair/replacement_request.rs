@@ -1,5 +1,7 @@
-//! A running node with corrupt keys asks to be replaced. It serves what is intact until the other
-//! nodes can do without it. Several such nodes leave one after the other.
+//! Lets a running node with unrepairable keys request its own replacement.
+//!
+//! The node keeps serving its intact data until every shard can spare it. If several nodes are
+//! affected, they leave one at a time.
 //!
 //! ```text
 //!  corruption hides a key ─▶ noted in the identity file ─▶ may I leave? ─ not yet ─▶ serves on, and asks again
@@ -8,15 +10,17 @@
 //!                                      identity file: replacing ─▶ ends ─▶ replaced at its next start
 //! ```
 //!
-//! Meanwhile it leads no shard, if an intact node can: a leader sends the snapshots for new
-//! replicas, and it is unknown which shard a hidden key belongs to.
+//! While it waits, the node transfers its leaderships to intact nodes where possible. A leader
+//! sends the snapshots for new replicas, and an unreadable key could belong to any shard.
 //!
 //! # Invariants
-//! - A node that is allowed to leave counts as offline from then on, so two nodes never leave if a
-//!   shard needs one of them. It may revoke that, unless its identity file says *replacing*.
-//! - A node asks to be removed only after its identity file says *replacing*, and only an operator
-//!   can revert that. So a removed node never votes again.
-//! - Only a store with replicas can be marked as corrupt, and the mark implies that it has them.
+//! - A node counts as offline as soon as it has permission to leave, so two nodes never both leave
+//!   when a shard needs one of them. The node can give up that permission unless its identity file
+//!   says *replacing*.
+//! - A node asks to be removed only after its identity file says *replacing*, which only an
+//!   operator can revert. A removed node therefore never votes again.
+//! - Only a store that contains replicas can be marked as corrupt, so the mark implies that it
+//!   contains them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +36,13 @@ use crate::meta_group::MetaGroup;
 use crate::repair::replacement;
 use crate::repair::service::RepairService;
 
-/// Delay before the node asks again.
+/// Delay before the node repeats its request to be replaced.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The task that asks for the replacement of this node.
 pub(crate) struct ReplacementSeeker {
     service: Arc<RepairService>,
-    /// The last error in the log, which is not logged again.
+    /// The most recently logged error, kept to avoid logging it repeatedly.
     logged: String,
 }
 
@@ -47,7 +51,8 @@ impl ReplacementSeeker {
         ReplacementSeeker { service: Arc::clone(service), logged: String::new() }
     }
 
-    /// While corruption hides keys, asks for permission to leave, and then leaves.
+    /// Requests permission to leave for as long as corruption makes keys unreadable, and shuts the
+    /// node down once it is granted.
     pub(crate) async fn run(mut self) {
         while !self.service.lifetime.is_stopping() {
             if let Err(error) = self.request_replacement().await {
@@ -67,7 +72,8 @@ impl ReplacementSeeker {
 
     async fn request_replacement(&self) -> Result<(), NodeError> {
         let Some(topology) = self.service.knowledge.topology() else { return Ok(()) };
-        // Its shutdown may take a while. To say now that it stays would let a second node leave.
+        // The node is already shutting down, which may take a while. Reporting now that it stays
+        // would allow a second node to leave.
         if matches!(self.service.identity_file.lock().phase, Phase::Replacing { .. }) {
             return Ok(());
         }
@@ -101,10 +107,11 @@ impl ReplacementSeeker {
         }
     }
 
-    /// Ends the process. The next start replaces the node.
+    /// Marks the directory for replacement and shuts the node down. The replacement happens at the
+    /// next startup.
     fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
         let mut identity_file = self.service.identity_file.lock();
-        // It may be ending already.
+        // Skip this if the node is already shutting down for its replacement.
         if is_corrupt(&identity_file) {
             *identity_file = replacement::prepare(
                 &self.service.context.options.data_dir,
@@ -119,10 +126,10 @@ impl ReplacementSeeker {
     }
 }
 
-// --- as the leader of the meta group ---
+// The following functions run on the leader of the meta group.
 
-/// Allows a node to leave, if every shard can do without it and all nodes that were allowed
-/// before. Otherwise notes that it waits.
+/// Grants a corrupt node permission to leave, if every shard can spare it in addition to the nodes
+/// that already have permission. Otherwise records that the node is waiting.
 pub(crate) async fn allow_leave(
     meta: &MetaGroup,
     knowledge: &Knowledge,
@@ -135,7 +142,8 @@ pub(crate) async fn allow_leave(
         if state != NodeState::Gone {
             may_go = knowledge.lock().can_do_without(topology, node);
         }
-        // A node that was allowed before may be gone already: this request may be late.
+        // Never withdraw an earlier permission here, because this request may be delayed and the
+        // node may already have left.
         let corruption = match (topology.corruption(node), &may_go) {
             (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
             _ => Corruption::Waits,

@@ -1,11 +1,14 @@
-//! Writes keys again, with the records that the voters of their shard agree on.
+//! Repairs keys by rewriting them with the records that the shard's voters agree on.
+//!
+//! The leader watches the keys while it collects the votes, so that a repair never overwrites a
+//! concurrent write.
 //!
 //! ```text
 //!  leader: watch the keys ─▶ each voter reads them ─▶ verdict for each ─▶ notify the outvoted ─▶ propose
 //!                                                     a key that was written meanwhile needs no repair
 //! ```
 //!
-//! The leader's own record counts like any other, so it may be the corrupt one.
+//! The leader's own record carries no extra weight, because it may be the corrupt one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,25 +29,27 @@ use crate::repair::service::RepairService;
 use crate::reserved;
 use crate::tasks::blocking;
 
-/// Maximum number of keys in a request, and of their bytes.
+/// Maximum number of keys in one rewrite request.
 const MAX_KEYS: usize = 256;
 const MAX_KEY_BYTES: u64 = 64 << 10;
-/// A voter reads no further record after this many bytes.
+/// A voter stops adding records to its response once they reach this many bytes.
 const MAX_BYTES: u64 = 1 << 20;
 const APPLY_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// How often a request is made. The leader may change, or be busy with another one.
+/// Maximum number of attempts per rewrite request. An attempt can fail because the leader changes
+/// or is busy with another repair.
 const ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Bytes of a disputed key that are logged.
+/// Maximum number of bytes of a disputed key to include in a log message.
 const SHOWN: usize = 64;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Outcome {
-    /// The number of keys that were handled, from the first on.
+    /// The number of keys that were processed, counted from the start of the request.
     handled: usize,
-    /// The entry that wrote them.
+    /// The index of the log entry that rewrote the keys, if any were written.
     entry: Option<u64>,
-    /// One of the keys whose records differ without a majority.
+    /// An example of a key on which the replicas disagree without a majority, formatted for
+    /// logging.
     pub disputed: Option<String>,
     pub outvoted: BTreeSet<u64>,
     /// Voters that did not answer.
@@ -61,10 +66,10 @@ impl Outcome {
     }
 }
 
-/// Accompanies the records of a voter: one for each key, from the first on.
+/// The header of a voter's response. It is followed by one record per key, in request order.
 #[derive(Serialize, Deserialize)]
 struct Vote {
-    /// The numbers of the records that only stand in for corrupt ones.
+    /// The positions of records that are placeholders, because the voter's copy is corrupt.
     corrupt: BTreeSet<usize>,
     is_odd: bool,
     now: u64,
@@ -76,7 +81,7 @@ pub(super) fn voters(status: &GroupStatus) -> BTreeSet<NodeId> {
     status.members.iter().filter(|it| it.role == MemberRole::Voter).map(|it| it.node).collect()
 }
 
-/// Asks the leader to write the keys of a batch again, and waits until that is applied here.
+/// Asks the leader to rewrite `keys`, and waits until the result has been applied locally.
 pub(super) async fn request(
     service: &Arc<RepairService>,
     group: &Group,
@@ -118,7 +123,8 @@ async fn request_from(
     Ok(request.exchange(service, leader_of(group)?, &page).await?.0)
 }
 
-/// Executes a request on the leader.
+/// Handles a rewrite request on the leader: collects the voters' records and proposes the winning
+/// versions.
 pub(super) async fn lead(
     service: &Arc<RepairService>,
     group: &Group,
@@ -126,7 +132,8 @@ pub(super) async fn lead(
 ) -> Result<Bytes, NodeError> {
     let shard = group.shard();
     check_space(group)?;
-    // A group has one watch, and all its replicas may ask at once.
+    // Serialize repairs per shard, because a group supports only one key watch and all its replicas
+    // may ask concurrently.
     let turn = Arc::clone(service.turns.lock().entry(shard).or_default());
     let turn =
         tokio::time::timeout(service.knowledge.timing().of(APPLY_TIMEOUT), turn.lock_owned());
@@ -180,7 +187,7 @@ async fn collect(
     nodes.into_iter().zip(votes).filter_map(|(node, vote)| Some((node, vote.ok()?))).collect()
 }
 
-/// Also returns the records to write.
+/// Tallies the votes for each key, and returns the outcome together with the records to write.
 fn count(
     keys: &WriteBatch,
     is_open: impl Fn(&Operation<'_>) -> bool,
@@ -219,7 +226,8 @@ fn count(
     (outcome, written)
 }
 
-/// Reads the records of a voter.
+/// Handles a vote request by reading this replica's records for `keys`, once it has applied the log
+/// up to `applied`.
 pub(super) async fn vote(
     service: &Arc<RepairService>,
     group: &Group,

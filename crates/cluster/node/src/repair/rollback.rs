@@ -1,9 +1,10 @@
 //! Detects a disk that was rolled back to an older state, for example by restoring a virtual
-//! machine.
+//! machine snapshot.
 //!
-//! Such a node has forgotten votes and entries that it acknowledged. If it went on, acknowledged
-//! writes could be lost. Its log reveals it: sequences only grow, and what was synced survives
-//! every crash.
+//! Such a node has forgotten votes and log entries that it acknowledged, so letting it participate
+//! could lose acknowledged writes. Sequence numbers only increase, and synced data survives any
+//! crash. A log that ends before a position that the node once reported as synced must therefore
+//! have been rolled back.
 //!
 //! ```text
 //!  node 3 ── heartbeat: my log is synced up to 9000 ──▶ the voters of the meta group: in memory, and in a file
@@ -12,12 +13,12 @@
 //! ```
 //!
 //! # Invariants
-//! - A node reports only what is synced, so a power failure never looks like a rollback.
-//! - The end of the log is read at the start, so new writes hide nothing.
-//! - No clock is involved.
-//! - Heartbeats of a restarted process count before the failure detector accepts the process: it
-//!   may end before that. They do not count against the process that was accepted, as the other one
-//!   may run on a copy of the directory.
+//! - A node reports only synced positions, so a power failure never looks like a rollback.
+//! - The end of the log is read at startup, so new writes cannot mask a rollback.
+//! - Detection does not depend on any clock.
+//! - Positions from a restarted process are recorded even before the failure detector accepts it,
+//!   because it may exit before then. They are never held against the currently accepted process,
+//!   because the new one may be running on a copy of the directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,49 +47,50 @@ use crate::timeouts::FAILURE_TIMEOUT;
 use crate::{Start, exclusion};
 
 const FILE: &str = "cluster.marks";
-/// Interval between two writes of the file, while the logs of other nodes grow.
+/// Interval at which the log positions of other nodes are saved while they keep advancing.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between two checks whether the file must be written.
+/// Interval between checks for unsaved log positions.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long other nodes may take to answer.
 const TIMEOUT: Timeout = Timeout::from_secs(3);
-/// How long the previous process of a node may seem to run: other nodes notice its end only by its
-/// silence.
+/// How long a node's previous process may still appear to be running, because other nodes only
+/// detect its exit from missed heartbeats.
 const GHOST: Timeout = Timeout::from_secs(5);
 
 const GOES_ON: &str =
     "the node continues because it has the only replica of some data: later writes are lost";
 
-/// How far the logs of the other nodes have come.
+/// The highest synced log positions that the other nodes have reported.
 #[derive(Debug, Default)]
 pub(crate) struct LogPositions {
     cluster: u64,
     nodes: BTreeMap<NodeId, NodePositions>,
-    /// The content of the file.
+    /// The positions that were last written to disk.
     saved: BTreeMap<NodeId, NodePositions>,
     saved_at: Option<Instant>,
-    /// Whether the log already says that this node was rolled back and goes on.
+    /// Whether this node has already logged that it is continuing despite a disk rollback.
     is_reported: bool,
 }
 
-/// How far the log of one node has come.
+/// The synced log positions reported by the processes of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct NodePositions {
-    /// As reported by the accepted process of the node, and those before it.
+    /// The position reported by the node's currently accepted process and its predecessors.
     #[serde(flatten)]
     accepted: LogPosition,
-    /// As reported by later processes, which were not accepted yet.
+    /// The position reported by newer processes that the failure detector has not accepted yet.
     #[serde(default)]
     restarted: LogPosition,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LogPosition {
-    /// The last known process of the node. It may outlive a restart of this one.
+    /// The id of the node's most recent known process, which may keep running across a restart of
+    /// the local node.
     run: u64,
-    /// Up to where that process has synced its log.
+    /// The sequence number up to which process `run` has synced its log.
     synced: u64,
-    /// Up to where all processes before it had.
+    /// The highest sequence number synced by any process that preceded `run`.
     before: u64,
 }
 
@@ -120,7 +122,8 @@ impl NodePositions {
 
     fn accept(&mut self, run: u64, synced: u64) {
         if self.accepted.run != run {
-            // The accepted process may be any of the restarted ones, or a later one.
+            // Carry over the positions of the restarted processes, because the newly accepted one
+            // is either among them or newer.
             let restarted = std::mem::take(&mut self.restarted);
             let before = restarted.before.max(self.accepted.highest());
             self.accepted = LogPosition { before, ..restarted };
@@ -136,7 +139,7 @@ struct Written {
 }
 
 impl LogPositions {
-    /// Reads the file. A file of another cluster is ignored.
+    /// Loads the saved log positions, ignoring a file that belongs to another cluster.
     pub fn read(data_dir: &DataDir, cluster: ClusterId) -> LogPositions {
         let bytes = data_dir.read(FILE).ok().flatten();
         let written = bytes.and_then(|bytes| serde_json::from_slice::<Written>(&bytes).ok());
@@ -153,29 +156,31 @@ impl LogPositions {
         self.nodes.entry(node).or_default().accept(run, synced);
     }
 
-    /// As `note`, for a process that is not accepted as the node yet.
+    /// Records the synced position of a restarted process that has not been accepted as the node
+    /// yet.
     pub fn note_restart(&mut self, node: NodeId, run: u64, synced: u64) {
         let positions = self.nodes.entry(node).or_default();
-        // Otherwise this is a late heartbeat of the accepted process.
+        // Ignore a delayed heartbeat from the process that has already been accepted.
         if positions.accepted.run != run {
             positions.restarted.note(run, synced);
         }
     }
 
-    /// Forgets what `note_restart` recorded: the accepted process still runs.
+    /// Discards the positions recorded by `note_restart`. Called when the accepted process turns
+    /// out to be still running.
     pub fn forget_restarts(&mut self, node: NodeId) {
         if let Some(positions) = self.nodes.get_mut(&node) {
             positions.restarted = LogPosition::default();
         }
     }
 
-    /// How far the log of a node had come before its process `run`.
+    /// Returns the highest sequence number that `node` had synced before its process `run` started.
     pub fn before(&self, node: NodeId, run: u64) -> u64 {
         self.nodes.get(&node).copied().unwrap_or_default().before(run)
     }
 
-    /// What must be written now, if anything. The position of a silent node is written at once: the
-    /// node may return with an older disk.
+    /// Returns the positions to save, if a save is due. The position of an unresponsive node is
+    /// saved immediately, because that node may come back with an older disk.
     fn take_unsaved(
         &mut self,
         now: Instant,
@@ -196,15 +201,17 @@ impl LogPositions {
 }
 
 pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
-    // An empty batch writes nothing, and returns the last sequence.
+    // Writing an empty batch has no effect, but returns the last sequence number.
     store.write_unsynced(&WriteBatch::new())
 }
 
-/// Asks the other nodes how far the log of this node had come, before it takes part in the cluster.
-/// If none answers in time, it learns that from the answer to its first heartbeat.
+/// Checks for a disk rollback before this node participates in the cluster, by asking the other
+/// nodes how far its log had been synced. If none responds in time, the check happens on the first
+/// heartbeat response instead.
 ///
 /// # Errors
-/// [`NodeError::RolledBack`]; [`NodeError::Refused`] if the cluster was recovered without this node.
+/// Returns [`NodeError::RolledBack`] if the log is shorter than reported, and
+/// [`NodeError::Refused`] if the cluster was recovered without this node.
 pub(crate) async fn check(
     options: &ClusterOptions,
     store: &KvStore,
@@ -234,8 +241,8 @@ pub(crate) async fn check(
         }
         if furthest.is_running {
             if begun.elapsed() >= options.timing.of(GHOST) {
-                // This directory is a copy, and the original runs. The other nodes refuse this
-                // process.
+                // The original node is still running, so this directory is a copy. The other nodes
+                // will reject this process.
                 return Ok(());
             }
             tokio::time::sleep(INTERVAL / 2).await;
@@ -279,14 +286,15 @@ async fn ask_all(
     reported
 }
 
-/// Compares logs with how far they had come, while the node runs.
+/// Detects disk rollbacks while the node is running, by comparing logs with their previously
+/// reported positions.
 pub(crate) struct RollbackDetector {
     context: NodeContext,
     node: Arc<Node>,
     knowledge: Arc<Knowledge>,
     cluster: ClusterId,
     positions: Mutex<LogPositions>,
-    /// The last sequence of the log when the store was opened.
+    /// The last sequence number in the log when the store was opened.
     log_at_start: u64,
 }
 
@@ -312,7 +320,8 @@ impl RollbackDetector {
         self.positions.lock()
     }
 
-    /// Writes the file from time to time, for a restart of all nodes at once.
+    /// Periodically saves the reported log positions, so that they survive a simultaneous restart
+    /// of all nodes.
     pub(crate) async fn save_positions(self: Arc<Self>, lifetime: Arc<Lifetime>) {
         while !lifetime.is_stopping() {
             let now = Instant::now();
@@ -334,7 +343,7 @@ impl RollbackDetector {
         }
     }
 
-    /// What this node knows of another node's log.
+    /// Returns the last known state of another node and its log, for that node's rollback check.
     pub(crate) fn progress_of(&self, node: NodeId) -> Progress {
         let synced = self.positions().before(node, 0);
         let known = self.knowledge.lock();
@@ -346,7 +355,8 @@ impl RollbackDetector {
         Progress { synced, is_running, is_alone, excluded_from }
     }
 
-    /// Ends this node if another one knew a longer log of it before the start.
+    /// Shuts this node down if its log ended before `synced` at startup, which indicates a
+    /// rollback. A node that holds the only replica of a shard logs an error instead.
     pub(crate) fn compare_log(&self, synced: u64) {
         if synced <= self.log_at_start {
             return;
@@ -380,7 +390,7 @@ mod tests {
         assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (0, 100));
         log_positions.note(NODE, 8, 120);
         assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 120));
-        // A rollback is reported at each start.
+        // The highest position is retained, so the rollback is detected again at every startup.
         log_positions.note(NODE, 9, 50);
         log_positions.note(NODE, 10, 50);
         assert_eq!(log_positions.before(NODE, 10), 120);
@@ -393,7 +403,7 @@ mod tests {
         log_positions.note_restart(NODE, 8, 200);
         assert_eq!(log_positions.before(NODE, 7), 0, "process 8 may run on a copy");
         assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 200));
-        // The disk is rolled back, and process 9 ends early, too.
+        // The disk is rolled back, and process 9 also exits before it is accepted.
         log_positions.note_restart(NODE, 9, 150);
         assert_eq!((log_positions.before(NODE, 9), log_positions.before(NODE, 10)), (200, 200));
         log_positions.note(NODE, 10, 160);
@@ -406,7 +416,7 @@ mod tests {
         log_positions.note(NODE, 7, 100);
         log_positions.note_restart(NODE, 8, 200);
         log_positions.note(NODE, 8, 210);
-        // A late heartbeat.
+        // A delayed heartbeat from the accepted process must be ignored.
         log_positions.note_restart(NODE, 8, 205);
         assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 210));
     }

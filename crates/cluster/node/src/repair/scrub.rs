@@ -1,4 +1,4 @@
-//! Reads all records now and then, to find corruption before a client does.
+//! Periodically reads all records, to detect corruption before a client encounters it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,11 +13,12 @@ use crate::error::NodeError;
 use crate::lifetime::Lifetime;
 use crate::tasks::blocking;
 
-/// Bytes read in one step.
+/// Number of bytes that one scrub step reads.
 const STEP: u64 = 1 << 20;
-/// Pause between two steps.
+/// Pause between consecutive scrub steps.
 const MIN_INTERVAL: Duration = Duration::from_millis(5);
-/// Delay between two reads of the settings, and before a failed scrub is retried.
+/// Interval at which the scrubber rereads its settings, and the delay before it retries a failed
+/// scrub.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A scrub of all records, spread over the configured period.
@@ -33,7 +34,7 @@ impl Round {
     }
 }
 
-/// The task that reads all records.
+/// The background task that reads all records to detect corruption.
 pub(crate) struct Scrubber {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
@@ -76,7 +77,7 @@ impl Scrubber {
         }
     }
 
-    /// Continues a scrub up to where it should be by now.
+    /// Advances the periodic scrub until its progress matches the elapsed fraction of `period`.
     async fn go_on(&mut self, period: Duration) -> Result<(), NodeError> {
         let mut now = match self.round.take() {
             Some(now) => now,
@@ -112,7 +113,8 @@ impl Scrubber {
             let again = scrub.clone();
             let mut walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
             if walked.as_ref().is_err_and(aryavarth::Error::is_unreadable) {
-                // A device may fail once. What it cannot read twice is lost.
+                // Retry once, because a read error may be transient. Data that is unreadable twice
+                // is considered lost.
                 scrub = again;
                 found.clear();
                 walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
@@ -124,7 +126,8 @@ impl Scrubber {
         found.into_iter().for_each(|place| self.take_note(place));
         if let Err(error) = walked {
             tracing::error!(%error, "part of the log is unreadable");
-            // It is unknown which keys were there.
+            // The keys in an unreadable region are unknown and cannot be repaired, so the node must
+            // be replaced.
             if error.is_unreadable() {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                 self.corruption.ask_for_replacement(&error);

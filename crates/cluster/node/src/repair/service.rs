@@ -1,4 +1,4 @@
-//! The parts of a member that compare and repair records.
+//! The components of a cluster member that are needed to compare and repair records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) struct RepairService {
     pub(super) transfers: Arc<Transfers>,
     pub(super) differences: Arc<Differences>,
     pub(super) sessions: Sessions,
-    /// Held while this node leads a repair of the shard.
+    /// One lock per shard, held while this node coordinates a repair of that shard.
     pub(super) turns: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Sessions: snapshots of this node's store, over which another node makes passes in short steps.
+//! Serves repair sessions. A session holds a snapshot of this node's store, which the requesting
+//! node scans in short steps to compare replicas or to search for keys.
 //!
 //! ```text
 //!  Compare ─▶ the mark is applied ─┬─▶ snapshot ─▶ Step … Step ─▶ Findings ─▶ End, or no request for long
@@ -29,16 +30,17 @@ use crate::reserved;
 use crate::tasks::{blocking, spawn};
 
 const MAX_SESSIONS: usize = 16;
-/// A replica that is further behind takes no part.
+/// Time limit for opening a session. A replica that cannot catch up within it does not participate.
 const BEGIN_TIMEOUT: Timeout = Timeout::from_secs(10);
-/// How long a search waits for the entries that the other node has applied.
+/// How long a key search waits for the local replica to catch up with the requesting node.
 const CATCH_UP_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// Longer than the requests that the other node makes between two steps.
+/// How long an unused session stays open. This must outlast the other requests that its coordinator
+/// makes between two steps.
 const IDLE_TIMEOUT: Timeout = Timeout::from_secs(45);
-/// Bytes read in one step.
+/// Number of bytes that one scan step reads.
 const STEP: u64 = 2 << 20;
 
-/// A random number.
+/// A randomly chosen identifier for a repair session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SessionId(pub u64);
 
@@ -48,7 +50,7 @@ impl From<SessionId> for Mark {
     }
 }
 
-/// Which records a pass lists with their hashes.
+/// Selects the records whose keys and hashes a scan returns in addition to the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Pass {
     DigestOnly,
@@ -58,12 +60,13 @@ pub(super) enum Pass {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Findings {
-    /// The shards that were read, and an entry that each had applied: the last, in a comparison.
+    /// The shards that were scanned, each with a log index that it had applied. For a comparison,
+    /// this is exactly the last applied index.
     pub applied: BTreeMap<u16, u64>,
     pub digest: Digest,
 }
 
-/// The records of a session.
+/// Determines which records a session scans.
 enum Scope {
     Comparison { sections: Vec<Range<u16>>, expired_by: UnixMillis },
     Search { clues: KeyClues, slots: Arc<Slots> },
@@ -85,7 +88,8 @@ struct Running {
 }
 
 struct Handle {
-    /// Locked until the session has begun.
+    /// The session state. It stays locked until the snapshot has been taken, so that early requests
+    /// wait.
     session: Arc<tokio::sync::Mutex<Result<Session, NodeError>>>,
     used: watch::Sender<()>,
 }
@@ -166,13 +170,14 @@ pub(super) fn begin_search(
         Ok(Session { snapshot: own.context.store.snapshot()?, scope, applied, running: None })
     };
     begin(service, id, async move {
-        // Under load, a follower is nearly always behind its leader.
+        // Wait for the replicas to catch up, because under load a follower almost always lags
+        // behind its leader.
         caught_up.await;
         blocking("begin a search", search).await?
     })
 }
 
-/// Starts the task that creates a session, and ends it when it is idle.
+/// Spawns a task that creates the session and later closes it when it becomes idle.
 fn begin(
     service: &Arc<RepairService>,
     id: SessionId,
@@ -204,7 +209,8 @@ fn begin(
 }
 
 impl Session {
-    /// The caller keeps the records of the shard unchanged.
+    /// Creates a comparison session from a snapshot at the marker entry. The caller must prevent
+    /// changes to the shard during this call.
     fn at_mark(
         service: &RepairService,
         (shard, index): (ShardId, EntryIndex),
@@ -241,7 +247,8 @@ impl Session {
         }
     }
 
-    /// After an error, the next step begins the pass again.
+    /// Scans the next batch of records for `pass`. After an error, the next call restarts the pass
+    /// from the beginning.
     fn step(&mut self, pass: Pass) -> Result<ScanStatus, NodeError> {
         let running = self.running.take().filter(|running| running.pass == pass);
         let mut running = running.unwrap_or_else(|| Running {
@@ -270,7 +277,8 @@ impl Session {
             }
         }
         if running.pass == Pass::All && running.listing.bytes() > MAX_LISTING {
-            // An incomplete list could suggest a wrong key.
+            // Discard an oversized listing rather than truncating it, because an incomplete list
+            // could lead to choosing the wrong key.
             self.applied.clear();
             running.listing.clear();
         }

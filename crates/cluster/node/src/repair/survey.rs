@@ -1,4 +1,5 @@
-//! A session on several nodes, as the node that asks sees it. A node that fails takes no further part.
+//! Coordinates a repair session across several nodes. A node whose request fails is dropped from
+//! the rest of the session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use super::messages::Request;
 use super::sessions::{Findings, Pass, SessionId};
 use crate::repair::service::RepairService;
 
-/// The pause after a step is as long as the step, up to this.
+/// Upper limit on the pause after each scan step. Below this limit, the pause is as long as the
+/// step took.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Survey {

@@ -1,22 +1,22 @@
-//! Decides which record of a key is the right one.
+//! Decides which version of a key's record is correct, based on what the voters have stored.
 //!
-//! | the intact records of the voters | verdict |
+//! | the voters' intact records | verdict |
 //! |---|---|
-//! | one may have expired on another node | none for now |
-//! | a majority of all voters has the same | that one |
-//! | they differ | disputed: all stay |
-//! | they are equal, and the other answers are corrupt records | that one, unless only odd replicas have it; a removal needs all answers |
+//! | one of them may already have expired on another node | undecided for now |
+//! | a majority of all voters agree | write that record |
+//! | they differ, with no majority | disputed: nothing is changed |
+//! | they agree, and all other responses are corrupt | write that record, unless only divergent replicas have it; a deletion requires responses from all voters |
 
 use aryavarth::{Effect, UnixMillis};
 
-/// What a voter has for a key.
+/// One voter's version of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ballot<'r> {
-    /// `None` if its record is corrupt.
+    /// The voter's record, or `None` if it is corrupt.
     pub record: Option<Effect<'r>>,
-    /// Whether the replica was outvoted before, and not compared since.
+    /// Whether the voter's replica was outvoted earlier and has not been verified since.
     pub is_odd: bool,
-    /// Its expiry clock after the read.
+    /// The time on the voter's expiry clock just after it read the record.
     pub now: UnixMillis,
 }
 
@@ -56,7 +56,8 @@ mod tests {
 
     use super::*;
 
-    /// `?` is corrupt, `-` missing, `e` just expired on another node, and `o` of an odd replica.
+    /// Builds a ballot from a one-character code: `?` is corrupt, `-` is missing, `e` has just
+    /// expired on another node, and `o` comes from a divergent replica.
     fn ballot(value: &[u8]) -> Ballot<'_> {
         let expires_at = (value == b"e").then_some(UnixMillis(5));
         let record = match value {

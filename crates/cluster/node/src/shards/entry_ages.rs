@@ -1,7 +1,11 @@
-//! Finds the entries after which the node has logged many bytes.
+//! Measures the age of Raft entries by the number of bytes that the node has appended since.
 //!
-//! The segments cannot show that, because compaction removes all but those with kept entries. Each entry
-//! of an idle group would then keep its segment, and the oldest segment keeps all later tombstones.
+//! The existing segments do not reveal that age, because compaction removes all except those with
+//! retained entries. Without this measure, every entry of an idle group would pin its segment, and
+//! the oldest segment would prevent all later tombstones from being dropped.
+//!
+//! Each time another `kept` bytes have been appended, a mark records the applied index of every
+//! group. Entries up to the second newest mark are old.
 //!
 //! ```text
 //!  bytes appended   ── old ──┤ mark ├── at least `kept` ──┤ newest mark ├── less than `kept` ──▶
@@ -19,12 +23,13 @@ type Applied = BTreeMap<ShardId, EntryIndex>;
 pub(super) struct EntryAges {
     old: Applied,
     marked: Applied,
-    /// Bytes that the store had appended at the newest mark.
+    /// Total number of bytes that the store had appended when `marked` was recorded.
     marked_at: u64,
 }
 
 impl EntryAges {
-    /// Sets a mark if `kept` bytes were appended since the last one.
+    /// Records the groups' applied indexes as a new mark, if at least `kept` bytes were appended
+    /// since the previous one.
     pub(super) fn advance(&mut self, appended: u64, kept: u64, applied: impl FnOnce() -> Applied) {
         if appended.saturating_sub(self.marked_at) >= kept {
             self.old = std::mem::replace(&mut self.marked, applied());

@@ -1,14 +1,18 @@
-//! Reads from a follower, with a known maximum age that depends on no other clock.
+//! Follower reads with bounded staleness, which do not depend on any other node's clock.
+//!
+//! At time `t`, the follower asks the leader for a read index, and then waits until it has applied
+//! that entry:
 //!
 //! ```text
 //!  here:    t ─ ask the leader ─▶ entry i ─▶ applied here ─▶ as fresh as at t
 //!  leader:          a majority confirms that it leads; everything acknowledged is in i or before
 //! ```
 //!
-//! So a later read here is at most as old as the time since `t`, by the clock of this node.
+//! The staleness of any later read is therefore at most the time since `t`, as measured by the
+//! follower's own clock.
 //!
-//! A snapshot that arrives lacks keys that were written while it was made. After it, the leader is
-//! asked again.
+//! An incoming snapshot may lack keys that were written while it was being created, so the follower
+//! asks the leader again after installing one.
 
 use std::sync::Arc;
 
@@ -24,10 +28,11 @@ use crate::peers::Peers;
 use crate::planted;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// The request takes one round trip to the leader, and up to two from there to a majority.
+/// Timeout for a read index request, which takes one round trip to the leader and up to two from
+/// the leader to a quorum.
 const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 
-/// Prepares the replicas of this node for reads.
+/// Brings this node's follower replicas up to date so that they can serve reads.
 pub(crate) struct FollowerReads {
     context: NodeContext,
     node: Arc<Node>,
@@ -50,10 +55,11 @@ impl FollowerReads {
         }
     }
 
-    /// Brings the replica of a shard up to what its leader has acknowledged by now.
+    /// Waits until the local replica of `shard` has applied every write that its leader has
+    /// acknowledged so far.
     ///
     /// # Errors
-    /// If there is no replica here or no leader, or if it takes too long.
+    /// Fails if this node has no usable replica, the shard has no leader, or the wait times out.
     pub(crate) async fn catch_up(&self, shard: ShardId) -> Result<(), NodeError> {
         let group = self.node.group(shard)?;
         let leader = self.knowledge.leader_of(shard).ok_or(NodeError::NoLeader)?;

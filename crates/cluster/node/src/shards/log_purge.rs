@@ -1,4 +1,7 @@
-//! How much of each Raft log is kept: what other members lack, and a short tail.
+//! Decides how much of each Raft log to retain, and purges the rest.
+//!
+//! Retained entries let a lagging member catch up without a snapshot. Each log therefore keeps the
+//! entries that other members have missed, plus a short tail of recent ones.
 //!
 //! ```text
 //!      purged     goal                              applied     last
@@ -6,19 +9,21 @@
 //!                   └──── at most `raft-log-keep` ──────┘
 //! ```
 //!
-//! `missed_entries.rs` limits the first part. Beyond these limits, a leader keeps up to ten tails for
-//! a follower that answers.
+//! `missed_entries.rs` limits the missed entries. Regardless of those limits, a leader retains up
+//! to ten times the tail for a follower that is responding.
 //!
-//! A segment with entries that were not purged cannot be compacted. So the tail may be shorter:
-//! - a tenth, if there is much to compact;
-//! - hardly any, if the disk is nearly full;
-//! - only what another member lacks, if the disk is full and compaction has something to free;
-//! - nothing that is old, by the bytes that were written after it: large values would fill the disk
-//!   long before the count is reached, and a few entries of an idle shard would keep what all others
-//!   wrote in weeks.
+//! A segment cannot be compacted while it contains unpurged entries, so the tail is shortened when
+//! space matters:
+//! - It shrinks to a tenth if there is a large compaction backlog.
+//! - It shrinks to a few entries if the disk is nearly full.
+//! - It holds only entries that another member lacks if the disk is full and compaction could free
+//!   space.
+//! - It never includes old entries, where age is the number of bytes written since. Otherwise large
+//!   values would fill the disk long before the entry limit is reached, and a few entries of an
+//!   idle shard would pin weeks of other shards' writes.
 //!
-//! A member that receives a snapshot needs all entries after it, however many there are by then.
-//! Otherwise it would need another snapshot, and so on while there are writes.
+//! A member that receives a snapshot needs every entry after it, however many accumulate. Otherwise
+//! it would need one snapshot after another for as long as writes continue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,29 +42,33 @@ use crate::idle_watch::IdleWatch;
 use crate::lifetime::Lifetime;
 use crate::tasks::{all, spawn};
 
-/// Interval between two purges.
+/// Interval at which the Raft logs are purged.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// Interval between two purges if the disk is nearly full. Writes may be waiting for compaction,
-/// which waits for the purge.
+/// Purge interval when the disk is nearly full. It is short because writes may be waiting for
+/// compaction, which in turn waits for the purge.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
-/// A full disk keeps no tail if more than one in this many bytes of the log are stale.
+/// When the disk is full, no tail of Raft entries is retained if more than 1/n of the log's bytes
+/// are stale.
 const STALE_PART: u64 = 64;
-/// After this silence, no longer tail is kept for a follower.
+/// How long a follower may be unresponsive before the leader stops retaining an extended log tail
+/// for it.
 const SILENCE: Timeout = Timeout::from_secs(5);
-/// Checks without progress, after which nothing is kept for a member that received a snapshot.
+/// Number of checks without progress after which entries are no longer retained for a member that
+/// received a snapshot.
 const LOOKS_IN_VAIN: u32 = 10;
-/// Entries kept of the meta group's log.
+/// Maximum number of entries retained in the meta group's log.
 const META_KEEP: u64 = 100;
-/// A follower that is behind may keep this many times as much.
+/// Factor by which the retained log tail may grow for a follower that is lagging but responsive.
 const FOR_THE_SLOW: u64 = 10;
-/// Fewer entries are not worth a purge.
+/// Minimum number of entries that makes a purge worthwhile.
 const LEAST: u64 = 64;
-/// Entries that are kept although all members have them.
+/// Number of recent entries that are retained even if all members already have them.
 const TAIL: u64 = 1_000;
-/// An entry of the tail is old if more bytes than the node's data has were logged after it, over all
-/// shards. At most this many bytes are kept,
+/// Cap, in bytes, on the recent part of the node's log in which tail entries are retained. Below
+/// the cap, an entry is purged once the bytes that all shards logged after it exceed the node's
+/// live data.
 const MOST_KEPT: u64 = 1 << 30;
-/// or this fraction of the node's log.
+/// Raises the `MOST_KEPT` cap to 1/n of the node's log, if that is larger.
 const MOST_KEPT_PART: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
@@ -68,16 +77,17 @@ struct SnapshotReceivers(BTreeMap<(ShardId, NodeId), SnapshotReceiver>);
 
 #[derive(Clone, Copy, Debug)]
 struct SnapshotReceiver {
-    /// The member does not need this many entries from the beginning of the log.
+    /// The index of the first log entry that the member still needs.
     has: u64,
-    /// The fewest entries that it lacked so far. If that does not decrease, it never catches up.
+    /// The member's smallest lag so far, in entries. If this stops decreasing, the member will
+    /// never catch up.
     lacked: u64,
     looks_in_vain: u32,
 }
 
 impl SnapshotReceivers {
-    /// Updates the members of a group. Returns how many entries from the beginning of the log none
-    /// of them needs.
+    /// Updates the progress of a group's snapshot receivers. Returns the index of the first entry
+    /// that any of them needs, or `u64::MAX` if there are none.
     fn follow(&mut self, status: &GroupStatus, applied: u64, keep: u64) -> u64 {
         if status.leadership.role != Role::Leader {
             self.0.retain(|(shard, _), _| *shard != status.shard);
@@ -159,11 +169,11 @@ impl LogPurger {
         }
     }
 
-    /// Purges all groups, where it is worthwhile.
+    /// Purges the log of every Raft group that has enough removable entries.
     pub(crate) async fn purge_once(&mut self) {
         let most = self.context.host.policy().log_keep;
         let keep = most.min(TAIL);
-        // It waits while a large entry is appended.
+        // Reading the statistics can block while a large entry is being appended.
         let stats = in_place(|| self.context.store.stats());
         let allowance = Allowance::of(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
@@ -172,12 +182,14 @@ impl LogPurger {
             let groups = self.node.groups().into_iter();
             groups.filter_map(|it| Some((it.shard(), it.status().applied?.index))).collect()
         });
-        // With some margin: otherwise a little would be purged each time.
+        // Once any entry is too old, also purge those that nearly are, to avoid a tiny purge on
+        // every run.
         let nearly_old = self.context.store.entries_behind(old / 4 * 3);
         let old = self.context.store.entries_behind(old);
         let fullness = self.context.store.fullness();
         let has_stale = stats.stale_bytes.saturating_mul(STALE_PART) > stats.log_bytes;
-        // Compaction cannot free a segment with kept entries.
+        // Shorten the tail when space is scarce, because compaction cannot free a segment that
+        // contains retained entries.
         let keep = match fullness {
             Fullness::Ample if crowded => keep / 10,
             Fullness::Ample => keep,
@@ -220,7 +232,8 @@ impl LogPurger {
         }
     }
 
-    /// `None` if the replica was removed.
+    /// Describes the log entries that other members of `group` may lack. Returns `None` if the
+    /// local replica was removed.
     fn missed(&self, group: &Group) -> Option<Missed> {
         let shard = group.shard();
         let first = group.first_needed();
@@ -230,7 +243,8 @@ impl LogPurger {
     }
 }
 
-/// Lowers a goal, so that the entries from `first_kept` on stay, but at most `most` applied ones.
+/// Lowers the purge target `goal` to retain the entries from `first_kept` onwards, up to a limit of
+/// `most` applied entries.
 fn short_of(
     first_kept: Option<EntryIndex>,
     goal: u64,
@@ -243,17 +257,19 @@ fn short_of(
     (until > next(status.purged.map(|id| id.index.0))).then(|| until - 1)
 }
 
-/// The bytes at the end of the node's log whose entries are not old.
+/// Returns the size in bytes of the most recent part of the node's log, within which entries are
+/// not purged for their age.
 fn kept_bytes(stats: &Stats) -> u64 {
     stats.live_bytes.clamp(CHEAP_FOR_NODE, MOST_KEPT.max(stats.log_bytes / MOST_KEPT_PART))
 }
 
-/// The number of entries up to and including this one.
+/// Returns the number of entries up to and including `index`.
 fn next(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-/// The last entry to purge now; `None` if it is not worthwhile. Entries up to `old` are not kept.
+/// Returns the index up to which the log should be purged, or `None` if a purge is not worthwhile.
+/// Entries up to `old` are purged even if they are in the tail.
 fn goal(
     status: &GroupStatus,
     (keep, old): (u64, Option<EntryIndex>),
@@ -276,7 +292,8 @@ fn goal(
     let unneeded = newcomers.follow(status, applied, keep);
     let old = next(old.map(|index| index.0)).min(applied).min(unneeded);
     until = until.min(unneeded).max(old);
-    // Even one entry, as of the meta group, keeps its whole segment from compaction.
+    // Purging even a single entry can be worthwhile, for example in the meta group, because it
+    // prevents compaction of its whole segment.
     let worth = if old > purged || keep == 0 { 1 } else { LEAST.max(keep / 16) };
     (until >= purged + worth).then(|| until - 1)
 }
@@ -289,8 +306,8 @@ mod tests {
 
     const GAP: Duration = Duration::from_secs(2);
 
-    /// The leader has applied 10 000 entries. Followers are given as last entry and seconds of
-    /// silence.
+    /// Builds the status of a group that has applied 10,000 entries. Each follower is given as its
+    /// last matched index and the seconds since it responded.
     fn status(role: Role, followers: &[(u64, u64)]) -> GroupStatus {
         let leader = aryavarth_replication::Leader { node: NodeId(1), address: None };
         let members = followers.iter().zip(2..).map(|((matched, silent), node)| MemberStatus {
@@ -345,7 +362,8 @@ mod tests {
         assert_eq!(goals[9], Some(9_899));
     }
 
-    /// Otherwise its writes would fill the disk of the leader.
+    /// Retaining entries indefinitely for a replica that never catches up would fill the leader's
+    /// disk.
     #[test]
     fn entries_for_a_slow_new_replica_are_purged_in_the_end() {
         let mut newcomers = SnapshotReceivers::default();

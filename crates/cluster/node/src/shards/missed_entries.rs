@@ -1,12 +1,12 @@
-//! How long a node keeps the entries that another member has missed: while they are cheaper than a
-//! snapshot, and the node can afford them.
+//! Decides how long to retain log entries that another member has missed. They are kept while
+//! replaying them is cheaper than sending a snapshot, and while the node has the resources.
 //!
-//! | limit | protects |
+//! | condition | what it protects |
 //! |---|---|
-//! | they are smaller than a snapshot of their shard | the network |
-//! | the node's log after them is smaller than snapshots of all its shards | the disk, and the time of a start |
-//! | that log is also smaller than half of the free space, and the disk is not full | writes |
-//! | the places of all entries fit a part of the memory budget | the caches |
+//! | the entries are smaller than a snapshot of their shard | network bandwidth |
+//! | the node's log after them is smaller than snapshots of all its shards | disk space and startup time |
+//! | that part of the log is also smaller than half the free space, and the disk is not full | the ability to write |
+//! | the positions of all entries fit in a fraction of the memory budget | the caches |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +14,24 @@ use aryavarth::{Fullness, KvStore, Stats};
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::ShardId;
 
-/// So many bytes of a node's log are cheap, however small its data is.
+/// Number of log bytes that a node considers cheap to retain, no matter how little data it stores.
 pub(super) const CHEAP_FOR_NODE: u64 = 64 << 20;
-/// The same for the entries of one shard.
+/// Number of bytes of missed entries that are considered cheap to retain for a shard, no matter how
+/// small it is.
 const CHEAP_FOR_SHARD: u64 = 4 << 20;
-/// The assumed ratio of compression. Snapshots and entries are written without it.
+/// The compression ratio assumed when estimating snapshot sizes, because snapshots and log entries
+/// are not compressed.
 const COMPRESSION: u64 = 3;
-/// The places of entries may take 1/n of the memory budget, within these limits.
+/// The in-memory positions of Raft entries may use 1/n of the memory budget, clamped between
+/// `LEAST_MEMORY` and `MOST_MEMORY`.
 const MEMORY_PART: u64 = 4;
 const LEAST_MEMORY: u64 = 16 << 20;
 const MOST_MEMORY: u64 = 1 << 30;
 
-/// What a node can afford at one moment.
+/// The current limits on the log entries that this node can retain for lagging members.
 pub(super) struct Allowance {
     fullness: Fullness,
-    /// For each shard, the last entry that is too far from the end of the node's log.
+    /// For each shard, the newest entry that is too far back in the node's log to be retained.
     too_old: BTreeMap<ShardId, EntryIndex>,
     /// The shards whose entries take too much memory.
     too_many: BTreeSet<ShardId>,
@@ -40,7 +43,7 @@ pub(super) struct Missed {
     pub shard: ShardId,
     pub first: EntryIndex,
     pub bytes: u64,
-    /// The size of the shard at its last sample. Only its leader knows it.
+    /// The most recently sampled size of the shard in bytes, which only its leader knows.
     pub shard_bytes: Option<u64>,
 }
 
@@ -48,9 +51,10 @@ impl Allowance {
     pub fn of(store: &KvStore, stats: &Stats) -> Allowance {
         let snapshots = snapshot_bytes(stats);
         let memory = store.memory_of_entries();
-        // Writes go on while compaction frees what was kept.
+        // Use at most half of the free space, because writes continue while compaction reclaims the
+        // retained entries.
         let spare = store.space().map_or(u64::MAX, |space| space.free / 2);
-        // The meta group has hardly any data.
+        // Exclude the meta group from the shard count, because it holds almost no data.
         let shards = memory.len().saturating_sub(1).max(1) as u64;
         Allowance {
             fullness: store.fullness(),
@@ -60,9 +64,11 @@ impl Allowance {
         }
     }
 
-    /// The first of these entries to keep, if any.
+    /// Returns the index of the first missed entry to retain, or `None` if retaining them is too
+    /// expensive.
     pub fn first_kept(&self, missed: &Missed) -> Option<EntryIndex> {
-        // The shard may have grown since its sample.
+        // Assume at least the mean snapshot size, because the shard may have grown since it was
+        // sampled.
         let snapshot = missed.shard_bytes.map(|it| it.max(self.mean_snapshot).max(CHEAP_FOR_SHARD));
         let is_affordable = self.fullness < Fullness::Tight
             && !self.too_many.contains(&missed.shard)
@@ -72,12 +78,13 @@ impl Allowance {
     }
 }
 
-/// The approximate size of snapshots of all shards here.
+/// Estimates the combined size, in bytes, of snapshots of all local shards.
 fn snapshot_bytes(stats: &Stats) -> u64 {
     stats.live_bytes + stats.compressed_bytes.min(stats.live_bytes) * (COMPRESSION - 1)
 }
 
-/// The shards with more than an equal share, if all together have too much.
+/// Returns the shards that use more than an equal share of the memory for entries, if the total
+/// exceeds the limit.
 fn over_budget(memory: &BTreeMap<ShardId, u64>, budget: u64) -> BTreeSet<ShardId> {
     let allowed = (budget / MEMORY_PART).clamp(LEAST_MEMORY, MOST_MEMORY);
     let is_exceeded = memory.values().sum::<u64>() > allowed;

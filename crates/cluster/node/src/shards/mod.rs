@@ -1,16 +1,16 @@
-//! The replicas of shards on this node.
+//! Manages the shard replicas stored on this node.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `replicas.rs` | creates and drops replicas as the topology says |
-//! | `outdated_copies.rs` | keeps the replica of a former member while its shard lacks copies |
+//! | `replicas.rs` | creates and drops replicas to match the topology |
+//! | `outdated_copies.rs` | keeps a former member's replica while its shard is under-replicated |
 //! | `splitting.rs` | splits a shard in two |
-//! | `log_purge.rs` | how much of each Raft log is kept |
-//! | `entry_ages.rs` | which entries are old, by the bytes logged after them |
-//! | `missed_entries.rs` | how long entries are kept for a member that is away |
-//! | `follower_reads.rs` | reads from a follower, with a known age |
-//! | `startup_catch_up.rs` | a restarted node is ready once its replicas have caught up |
-//! | `service.rs` | the parts of a member that create, split and drop replicas |
+//! | `log_purge.rs` | decides how much of each Raft log to retain |
+//! | `entry_ages.rs` | measures the age of entries by the bytes written after them |
+//! | `missed_entries.rs` | decides how long to retain entries for an offline member |
+//! | `follower_reads.rs` | prepares followers for reads with bounded staleness |
+//! | `startup_catch_up.rs` | delays readiness after a restart until the replicas have caught up |
+//! | `service.rs` | holds the components needed to create, split and drop replicas |
 
 mod entry_ages;
 pub(crate) mod follower_reads;

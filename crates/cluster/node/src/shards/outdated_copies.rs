@@ -1,7 +1,7 @@
-//! Whether this node keeps the replica of a group that it has left.
+//! Decides whether this node keeps its replica of a Raft group that it has left.
 //!
-//! Such a copy serves no client and gets no writes. But if the shard loses its other copies, a
-//! recovery continues from it. So it stays while the shard has fewer copies than it should.
+//! Such a replica serves no clients and receives no writes, but a recovery can use it if the shard
+//! loses all its other replicas. It is therefore kept for as long as the shard is under-replicated.
 
 use aryavarth_topology::{META_GROUP, Replicas, ShardId};
 
@@ -10,7 +10,8 @@ use crate::planted;
 use crate::shards::service::ReplicaService;
 use crate::shards::splitting;
 
-/// A `report` of the group's leader adds the copies that are broken on reachable nodes.
+/// Returns whether the outdated local replica of `shard` should be kept. Given a `report` from the
+/// leader, broken replicas on reachable nodes also count as missing.
 pub(super) fn is_needed(
     service: &ReplicaService,
     shard: ShardId,
@@ -18,17 +19,20 @@ pub(super) fn is_needed(
 ) -> bool {
     let Some(topology) = service.knowledge.topology() else { return true };
     let is_whole = service.node.group(shard).is_ok_and(|group| group.applied().is_some());
-    // Each node has the content of the meta group, which is the topology.
+    // An outdated replica of the meta group is never needed, because every node already has the
+    // topology.
     if shard == META_GROUP || !is_whole || planted::copies_are_not_counted() {
         return false;
     }
     if topology.node(service.knowledge.id()).is_none() {
-        // The operator decides on the directory of a removed node.
+        // A removed node keeps its data, leaving the operator to decide what happens to the
+        // directory.
         return true;
     }
     let covered = splitting::covered_by(service, shard);
     let groups: Vec<&Replicas> = covered.filter_map(|it| topology.replicas(it)).collect();
-    // If the copy has missed a split, its keys are in the way of a current copy of the new shard.
+    // If the outdated replica missed a split, its keys would conflict with a current replica of the
+    // new shard on this node.
     let is_in_the_way =
         groups.iter().any(|group| group.holders().any(|it| it == service.knowledge.id()));
     if is_in_the_way || topology.forced_drains().contains(&service.knowledge.id()) {

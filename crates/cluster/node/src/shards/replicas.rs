@@ -1,11 +1,12 @@
-//! Creates and drops replicas on this node, as the topology says.
+//! Creates and drops replicas on this node to match the topology.
 //!
-//! A replica is created as soon as the topology names this node. It is dropped only if the topology
-//! does not name this node *and* the leader of the group confirms that it is no member. The
-//! topology may be old, and a voter that drops its log could undo acknowledged writes. While the
-//! shard lacks copies, the replica only stops serving (`outdated_copies.rs`).
+//! A replica is created as soon as the topology assigns it to this node. It is dropped only if the
+//! topology no longer does so *and* the group's leader confirms that this node is not a member. The
+//! confirmation is needed because the topology may be stale, and a voter that drops its log could
+//! lose acknowledged writes. While the shard is under-replicated, the replica stops serving but is
+//! kept (`outdated_copies.rs`).
 //!
-//! A replica that stopped because the disk was full is reopened once there is space.
+//! A replica that stopped because the disk was full is reopened once space is available.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,20 +27,24 @@ use crate::shards::{outdated_copies, splitting};
 use crate::tasks::blocking;
 use crate::timeouts::PROMPT_TIMEOUT;
 
-/// Interval between two checks, if the topology does not change.
+/// Interval at which the local replicas are checked when the topology has not changed.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// A group that stops this often, each time soon after it was reopened, is left alone for a while.
+/// Number of times that a group may stop shortly after being reopened before reopening is
+/// temporarily suspended.
 const MAX_RELAPSES: u32 = 5;
-/// How long it is left alone. A group that ran for so long counts as recovered.
+/// How long reopening is suspended for a group that keeps stopping. A group that runs for this long
+/// is considered recovered.
 const RELAPSE_DELAY: Duration = Duration::from_secs(60);
 
-/// By group: how often it stopped soon after it was reopened, and when last.
+/// Tracks how many times in quick succession each group has been reopened, and when that last
+/// happened.
 #[derive(Debug, Default)]
 struct Relapses(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
 
 impl Relapses {
-    /// Whether a group may be reopened now. Logs an error once if not.
+    /// Returns whether a stopped group may be reopened now. Logs an error when it reaches the limit
+    /// of attempts.
     fn may_reopen(&self, shard: ShardId) -> bool {
         let now = Instant::now();
         let mut groups = self.0.lock();
@@ -105,8 +110,8 @@ impl ReplicaMaintainer {
             let served = self.service.context.shards.of(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
-                // The group may have no replica to serve and still exist: it is kept as an outdated
-                // copy, or the disk was too full to drop it.
+                // A group can exist without being served, either because it is kept as an outdated
+                // replica or because the disk was too full to drop it.
                 (false, _) if self.service.node.group(shard).is_ok() => {
                     self.drop_replica(shard).await
                 }
@@ -124,7 +129,8 @@ impl ReplicaMaintainer {
             && !self.service.data.shards().contains(&shard)
             && !splitting::covers(&self.service, shard)
         {
-            // Keys of an earlier replica. This takes a while, so no lock is held.
+            // Delete any keys left by an earlier replica. This can be slow, so it runs before the
+            // lock is taken.
             self.clear(shard).await?;
         }
         let _keeping = self.service.lock_changes().await;
@@ -137,18 +143,20 @@ impl ReplicaMaintainer {
             return Ok(());
         }
         if splitting::covers(&self.service, shard) {
-            // The replica here that has the keys will apply the split, from its log or a snapshot.
+            // A local replica of the parent shard still holds these keys, and will apply the split
+            // from its log or a snapshot.
             return Ok(());
         }
         let group = match self.service.node.group(shard) {
-            // It was not dropped before. Its log and its keys belong together.
+            // Reuse a group that was never dropped, because its log and its keys are still
+            // consistent.
             Ok(group) => group,
             // If there is a log already, a split has just created it, with all its keys.
             Err(_) => self.service.node.create_group(shard).await?,
         };
         self.sync().await?;
-        // Only now: an identity file that says so, beside a store without replicas, means that the
-        // store was lost.
+        // Update the identity file only after the sync. If it claimed replicas that are not on
+        // disk, the next startup would conclude that the store was lost.
         self.service.note_replicas()?;
         self.service.follow_group(&group);
         log_group!(INFO, shard, "replica created");
@@ -169,7 +177,8 @@ impl ReplicaMaintainer {
         else {
             return Ok(());
         };
-        // From before the request on, this node promises no other node to keep the group.
+        // Take the lock before asking the leader, so that this node cannot concurrently promise to
+        // keep the group.
         let keeping = self.service.lock_changes().await;
         let answer =
             self.service.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
@@ -204,11 +213,12 @@ impl ReplicaMaintainer {
         Ok(())
     }
 
-    /// Reopens a group that has stopped, if the reason may be gone: the disk was full, and has
-    /// space now.
+    /// Reopens a stopped group if the cause may have been resolved, for example because a full disk
+    /// has space again.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
-        // A disk can have space for removes, but not for the next entries. Such a stop is no
-        // relapse: the replica must continue as soon as there is space.
+        // A disk may have room for deletions but not for new entries. Stops caused by that do not
+        // count towards the reopen limit, because the replica must resume as soon as there is
+        // space.
         let was_disk_full = self.service.node.group(shard)?.is_stopped_by_full_disk();
         if self.service.health.end_if_failed() == Liveness::Ending
             || !self.service.health.has_disk_space()
@@ -216,7 +226,7 @@ impl ReplicaMaintainer {
         {
             return Ok(());
         }
-        // It may have stopped because of corruption.
+        // Request a scrub, because the group may have stopped due to corruption.
         self.service.corruption.repairs.look();
         let _keeping = self.service.lock_changes().await;
         let group = self.service.node.reopen_group(shard).await?;
@@ -225,9 +235,8 @@ impl ReplicaMaintainer {
         Ok(())
     }
 
-    /// Removes the keys of dropped replicas, if the node stopped before that was done. Also removes
-    /// the keys of shards that were split off, if this replica received a snapshot from after the
-    /// split.
+    /// Deletes keys that no local replica owns. They remain if the node stopped while dropping a
+    /// replica, or if a replica received a snapshot taken after a split.
     async fn clear_left_behind(&self) {
         for shard in self.service.data.left_behind() {
             match self.clear(shard).await {

@@ -1,4 +1,4 @@
-//! The parts of a member that create, split and drop replicas.
+//! The components of a cluster member that are needed to create, split and drop replicas.
 
 use std::sync::Arc;
 
@@ -60,12 +60,13 @@ impl ReplicaService {
         }
     }
 
-    /// Held while a group is created or dropped, and while this node promises to keep one.
+    /// Acquires the lock that must be held while creating or dropping a Raft group, or while
+    /// promising another node to keep one.
     pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.replica_changes.lock().await
     }
 
-    /// Answers for a group from now on, and watches its leadership.
+    /// Starts serving requests for `group`, and spawns a task that watches its leadership.
     pub(crate) fn follow_group(&self, group: &Group) {
         let shard = group.shard();
         self.context.shards.of(shard).set_group(Some(group.clone()));
@@ -78,7 +79,8 @@ impl ReplicaService {
         }
     }
 
-    /// Writes to the identity file that the store has replicas, once one is on disk.
+    /// Records in the identity file that the store contains replicas. Call this only once a replica
+    /// is durable.
     pub(crate) fn note_replicas(&self) -> Result<(), NodeError> {
         let mut identity_file = self.identity_file.lock();
         let Phase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =

@@ -1,4 +1,7 @@
-//! Splits a shard that this node leads, and adopts the replicas that splits create here.
+//! Splits shards that this node leads, and opens the local replicas that splits create.
+//!
+//! A split is a single Raft entry that moves some of a shard's slots to a new shard. The leader
+//! drains in-flight writes and blocks (bars) the shard before proposing it:
 //!
 //! ```text
 //!  close the shard's queue ─▶ writes in flight are committed ─▶ bar the shard ─▶ log the split ─▶ applied: slots move
@@ -6,14 +9,14 @@
 //!                                                                                                   ─▶ the new one elects
 //! ```
 //!
-//! While it is unknown whether the split is in the log, nothing may be logged after it, and nothing
-//! may be read that another node may already write. So the shard stays barred until the split is
-//! applied here, or until this node stops leading. The next leader applies all earlier entries
-//! before it serves.
+//! While the outcome of the proposal is unknown, the leader must not append further entries, nor
+//! read keys that the new shard's leader may already be writing. The shard therefore stays blocked
+//! until the split is applied locally or this node loses leadership. A new leader applies all
+//! earlier entries before it serves requests.
 //!
 //! Every node that applies the split creates a replica of the new shard
 //! ([`split`](aryavarth_replication::split)), and learns from its own store which slots moved.
-//! Nodes without a replica learn it from the topology.
+//! Nodes without a replica learn this from the topology.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,16 +39,17 @@ use crate::shards::service::ReplicaService;
 use crate::tasks::spawn;
 use crate::{planted, reserved};
 
-/// How long to wait for writes in flight.
+/// How long a split waits for in-flight writes to commit.
 const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How often this node tries to lead the new shard, before it leaves that to the others.
+/// Number of times that this node campaigns to lead a newly split shard before leaving the election
+/// to the other nodes.
 const TRIES: u32 = 5;
-/// How long the others may take to apply the split, and to vote.
+/// The time initially allowed for the other nodes to apply a split and vote in the new shard.
 const ELECTION: Duration = Duration::from_millis(60);
 
-/// Makes `slots` reflect the replicas and the splits that a store has, now and later. `created` is
-/// notified when a split creates a replica.
+/// Keeps `slots` in sync with the store's replicas and with every split that it applies. `created`
+/// is notified when a split creates a replica.
 pub(crate) fn follow_splits(
     store: EngineStore,
     slots: &Arc<Slots>,
@@ -56,13 +60,13 @@ pub(crate) fn follow_splits(
         Sharding::Growing(_) => store.with_splits(listener(slots, created), extent(slots))?,
         Sharding::Fixed(_) => store,
     };
-    // A shard with a replica here exists.
+    // Any shard that has a local replica must exist, so add it to the slot table.
     slots.open(store.shards());
     Ok(store)
 }
 
-/// Reports splits that the store applies: to the slots at once, and to the member as soon as it
-/// exists.
+/// Returns the callback for applied splits, which updates the slot table immediately and wakes the
+/// task that opens new replicas once that task is running.
 fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
     let slots = Arc::clone(slots);
     let created = Arc::clone(created);
@@ -70,7 +74,8 @@ fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
         if !planted::split_is_not_noticed() {
             slots.open(into.iter().copied());
         }
-        // There may be a replica to adopt, even if the slots were known before.
+        // Notify even if the slot table already knew of the split, because there may be a new
+        // replica to open.
         created.notify_one();
     })
 }
@@ -88,7 +93,7 @@ fn extent(slots: &Arc<Slots>) -> split::Extent {
     })
 }
 
-/// A shard that is barred until this is dropped.
+/// A guard that blocks all reads and writes on a shard until it is dropped.
 struct Bar {
     service: Arc<ReplicaService>,
     shard: ShardId,
@@ -112,7 +117,7 @@ impl Drop for Bar {
     }
 }
 
-/// The task that opens the groups of new shards.
+/// The background task that opens the Raft groups of shards created by splits.
 pub(crate) struct SplitAdopter {
     service: Arc<ReplicaService>,
 }
@@ -122,7 +127,7 @@ impl SplitAdopter {
         SplitAdopter { service: Arc::clone(service) }
     }
 
-    /// Adopts the replicas that splits create here.
+    /// Opens each local replica that a split creates, until the node shuts down.
     pub(crate) async fn run(self) {
         while !self.service.lifetime.is_stopping() {
             self.adopt().await;
@@ -140,7 +145,8 @@ impl SplitAdopter {
         if !self.service.data.shards().iter().any(is_new) {
             return;
         }
-        // No replica may be dropped meanwhile, and created again by this.
+        // Hold the lock, so that the loop below cannot recreate a replica that is being dropped
+        // concurrently.
         let _keeping = self.service.lock_changes().await;
         for shard in self.service.data.shards().into_iter().filter(is_new) {
             match self.service.node.create_group(shard).await {
@@ -154,11 +160,11 @@ impl SplitAdopter {
     }
 }
 
-/// Splits the shard `into` off the one of `group`, which this node leads in `term`. Does
-/// nothing if that was done before.
+/// Splits the new shard `into` off the shard of `group`, which this node leads in `term`. Does
+/// nothing if the split has already happened.
 ///
 /// # Errors
-/// If the split could not begin, or if its outcome is still unknown.
+/// Fails if the split could not start, or if its outcome is still unknown.
 pub(crate) async fn split_group(
     service: &Arc<ReplicaService>,
     group: &Group,
@@ -169,7 +175,7 @@ pub(crate) async fn split_group(
     let shards = Arc::clone(&service.context.shards);
     let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
     if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
-        // Already split.
+        // The shard has already been split.
         return Ok(());
     }
     let mut bars = None;
@@ -177,7 +183,7 @@ pub(crate) async fn split_group(
         let closed = ClosedShard::new(Arc::clone(&shards), shard);
         await_commits(service, shard).await?;
         let bar = Bar::begin(service, shard);
-        // Writes that came before the bar.
+        // Wait again for any writes that started just before the shard was blocked.
         await_commits(service, shard).await?;
         bars = Some((bar, closed));
     }
@@ -188,7 +194,7 @@ pub(crate) async fn split_group(
     }
     let records_changes = service.context.host.policy().records_changes;
     if records_changes || reserved::has_changes_head(&service.context.store, shard)? {
-        // An empty head is the beginning of a change stream.
+        // Start the new shard's change stream by writing an empty head record.
         batch.in_keyspace(CHANGES.number).set(changes_head(into), "");
     }
     let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
@@ -243,11 +249,12 @@ fn is_open(service: &ReplicaService, shard: ShardId) -> bool {
     service.context.shards.slots().is_open(shard)
 }
 
-/// Stands for election in the new shard: this node knows first that it exists. Otherwise an
-/// election takes a second.
+/// Campaigns for leadership of a newly split shard, which this node is the first to know about.
+/// Waiting for a regular election would take about a second.
 async fn have_led(node: Arc<Node>, shard: ShardId) {
     for attempt in 0..TRIES {
-        // A new attempt voids the votes for the last one, which may only be slow.
+        // Back off exponentially, because a new campaign invalidates votes for the previous one
+        // that may still be in flight.
         tokio::time::sleep(ELECTION * (1 << attempt)).await;
         let Ok(group) = node.group(shard) else { continue };
         let is_led = group.leadership().borrow().leader.is_some();
@@ -257,27 +264,28 @@ async fn have_led(node: Arc<Node>, shard: ShardId) {
     }
 }
 
-/// Whether a replica here still has the keys of `shard`, because it has not applied the split
-/// yet.
+/// Returns whether a local replica of another shard still holds the keys of `shard`, because it has
+/// not applied the split yet.
 pub(crate) fn covers(service: &ReplicaService, shard: ShardId) -> bool {
     let mut replicas = service.node.groups().into_iter().map(|group| group.shard());
     replicas.any(|here| here != shard && covered_by(service, here).any(|it| it == shard))
 }
 
-/// The shards whose keys a replica here has: its own, and those that it may yet split off.
+/// Returns the shards whose keys the local replica `here` holds: the shard itself, and any that may
+/// still be split off from it.
 pub(super) fn covered_by(service: &ReplicaService, here: ShardId) -> impl Iterator<Item = ShardId> {
     let sharding = service.identity_file.lock().phase.sharding();
     let numbers = sharding.filter(|_| here != META_GROUP).and_then(|sharding| {
         let mut own = sharding.first();
         own.open(here);
-        // The store may be ahead of the replicas.
+        // Consult the store, which may already have applied splits whose replicas are not open yet.
         service.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
         own.numbers_of(here)
     });
     numbers.into_iter().flatten()
 }
 
-/// The voters of a group, and their addresses.
+/// Returns the voters of a group together with their addresses.
 fn voters(group: &Group) -> Vec<(NodeId, String)> {
     let members = group.status().members.into_iter();
     let voters = members.filter(|member| member.role == MemberRole::Voter);

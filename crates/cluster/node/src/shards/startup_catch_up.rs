@@ -1,7 +1,8 @@
-//! After a start, replicas lack the writes made meanwhile, or must still be created on a new node.
+//! Delays a node's readiness after startup until its replicas have caught up.
 //!
-//! Until they have caught up, the other nodes cannot do without theirs. So the node is not ready
-//! before that: a rolling restart, as by Kubernetes, waits for it.
+//! A restarted node lacks the writes made while it was down, and a new node has no replicas yet.
+//! Until it has caught up, no other node can safely be stopped. Reporting the node as not ready
+//! makes a rolling restart, such as one by Kubernetes, wait for it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,12 +18,13 @@ use crate::shards::follower_reads::FollowerReads;
 use crate::shards::replicas::names;
 use crate::tasks::spawn;
 
-/// Interval between two checks.
+/// Base interval between checks of whether the replicas have caught up.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The interval grows with the cluster, whose placement takes longer to compute.
+/// The check interval grows by `INTERVAL` for each group of this many nodes, because placement
+/// takes longer to compute in a larger cluster.
 const NODES_PER_INTERVAL: usize = 6;
 
-/// The task that runs until all replicas have caught up.
+/// The task that monitors this node's replicas after startup until all have caught up.
 pub(crate) struct StartupCatchUp {
     lifetime: Arc<Lifetime>,
     node: Arc<Node>,
@@ -48,17 +50,19 @@ impl StartupCatchUp {
         }
     }
 
-    /// Counts the replicas that have not caught up yet, and those that must still be created.
+    /// Periodically publishes the number of replicas that are lagging or not yet created, and
+    /// returns when it reaches zero.
     pub(crate) async fn run(self) {
         let groups = self.node.groups();
         let mut behind: Vec<ShardId> = groups.iter().map(|group| group.shard()).collect();
         while !self.lifetime.is_stopping() {
             if let Some(topology) = self.knowledge.topology() {
-                // An outdated copy never catches up.
+                // Ignore replicas that are no longer assigned to this node, because they will never
+                // catch up.
                 let is_new = |shard| topology.replicas(shard).is_none();
                 behind.retain(|it| is_new(*it) || names(&topology, *it, self.knowledge.id()));
             }
-            // All at once: each takes several round trips.
+            // Check all replicas concurrently, because each check takes several round trips.
             let check = |shard| {
                 (
                     shard,
@@ -81,8 +85,9 @@ impl StartupCatchUp {
         }
     }
 
-    /// Replicas that this node should have and does not. Those that wait for an unreachable node do
-    /// not count: that node may be restarted next, once this one is ready.
+    /// Returns the number of replicas that this node has yet to receive. Replicas that depend on an
+    /// unreachable node are excluded, because that node may not be restarted until this one is
+    /// ready.
     fn replicas_to_come(&self) -> usize {
         let (Some(topology), id) = (self.knowledge.topology(), self.knowledge.id()) else {
             return 1;
@@ -92,7 +97,7 @@ impl StartupCatchUp {
         }
         let wanted = aryavarth_topology::wanted(&topology);
         let known = self.knowledge.lock();
-        // There may be no heartbeat of other nodes yet.
+        // Assume that a node is reachable if no heartbeat information has arrived for it yet.
         let answers = |node: &NodeId| {
             *node == id
                 || known
@@ -113,7 +118,7 @@ impl StartupCatchUp {
 async fn is_back(node: Arc<Node>, reads: Arc<FollowerReads>, shard: ShardId) -> bool {
     match node.group(shard) {
         Ok(group) => group.is_leader() || reads.catch_up(shard).await.is_ok(),
-        // The replica was dropped.
+        // The replica was dropped, so there is nothing to wait for.
         Err(_) => true,
     }
 }

@@ -1,4 +1,5 @@
-//! Finalization of an upgrade: the leader of the meta group raises the cluster version. Each step can be repeated.
+//! Finalizes an upgrade by raising the cluster version on the leader of the meta group. Every step
+//! is idempotent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use crate::peers::Peers;
 use crate::status::Upgrade;
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// Interval between two checks whether an upgrade is due.
+/// Interval between checks of whether an upgrade is due to be finalized.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after an attempt has failed.
+/// Delay before retrying after a failed finalization.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a node may take to write its version file.
 const WRITE_TIMEOUT: Timeout = Timeout::from_secs(5);
 
-/// Offers the version of this release, and raises the cluster to it.
+/// Advertises the cluster version that this release supports, and finalizes the upgrade to it.
 pub(crate) struct Finalizer {
     context: NodeContext,
     knowledge: Arc<Knowledge>,
@@ -49,7 +50,8 @@ impl Finalizer {
         }
     }
 
-    /// Finalizes an upgrade after `finalize-after`. Ends once the cluster has the version of this release.
+    /// Finalizes an upgrade automatically once `finalize-after` has elapsed. Returns when the
+    /// cluster has reached this release's version.
     pub(crate) async fn run(self: Arc<Self>, lifetime: Arc<Lifetime>) {
         while !lifetime.is_stopping() && !self.has_newest_version() {
             let is_due = self.upgrade().is_some_and(|upgrade| upgrade.due_in_seconds == Some(0));
@@ -64,7 +66,8 @@ impl Finalizer {
         }
     }
 
-    /// What this node offers in its heartbeats. `None` if the cluster has the version of this release.
+    /// Returns the upgrade to advertise in this node's heartbeats, or `None` if the cluster is
+    /// already at this release's version.
     pub(crate) fn offer(&self, cluster: ClusterVersion) -> Option<UpgradeOffer> {
         let version = self.context.options.newest_version;
         (version > cluster).then(|| {
@@ -79,10 +82,11 @@ impl Finalizer {
         })
     }
 
-    /// Raises the cluster version, as the leader of the meta group. Does nothing if there is no upgrade.
+    /// Raises the cluster version, or does nothing if no upgrade is pending. Must run on the leader
+    /// of the meta group.
     ///
     /// # Errors
-    /// If a node runs the older release, or does not answer.
+    /// Fails if any node still runs the older release or does not respond.
     pub(crate) async fn finalize(&self) -> Result<(), NodeError> {
         let Some(upgrade) = self.upgrade() else {
             return match self.has_newest_version() {
@@ -95,7 +99,8 @@ impl Finalizer {
         };
         if let Some(why) = upgrade.obstacle().map(|obstacle| format!("cannot finalize: {obstacle}"))
         {
-            // An unreachable node may be starting.
+            // If the only obstacle is an unreachable node, the error is retryable, because that
+            // node may be starting up.
             let error =
                 if upgrade.not_upgraded.is_empty() { NodeError::Later } else { NodeError::Refused };
             return Err(error(why));
@@ -125,7 +130,8 @@ impl Finalizer {
             .is_some_and(|it| it.version() >= self.context.options.newest_version)
     }
 
-    /// Answers [`PeerRequest::RequireVersion`].
+    /// Handles [`PeerRequest::RequireVersion`] by marking the data directory as requiring
+    /// `version`.
     pub(crate) fn require(&self, version: ClusterVersion) -> Result<(), NodeError> {
         self.context.options.newest_version.check_runs_in(version)?;
         self.meta.version_file.raise(version)
@@ -141,7 +147,7 @@ impl Finalizer {
         }
     }
 
-    /// The upgrade, by the heartbeats that this node has received.
+    /// Returns the progress of the upgrade according to the heartbeats that this node has received.
     fn upgrade(&self) -> Option<Upgrade> {
         let known = self.knowledge.lock();
         let now = Instant::now();

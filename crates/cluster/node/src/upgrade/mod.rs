@@ -1,4 +1,5 @@
-//! Upgrades: a cluster gets the next cluster version once all its nodes run a release that has it.
+//! Rolling upgrades. A cluster moves to the next cluster version once all its nodes run a release
+//! that supports it.
 //!
 //! ```text
 //!  the heartbeats of all nodes offer the next version
@@ -6,13 +7,14 @@
 //!           └─▶ each node writes the version to its directory ─▶ the meta group logs it ─▶ new features are used
 //! ```
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `finalization.rs` | the leader of the meta group raises the cluster version |
+//! | `finalization.rs` | raises the cluster version, on the leader of the meta group |
 //!
 //! # Invariant
-//! - The cluster version rises only after the directory of each node with a replica refuses older releases. So
-//!   no node ever receives a message or an entry that it does not understand.
+//! - The cluster version is raised only after every node with a replica has marked its directory to
+//!   reject older releases, so no node ever receives a message or log entry that it does not
+//!   understand.
 
 pub(crate) mod finalization;
 
@@ -21,8 +23,8 @@ use aryavarth_topology::{NodeId, NodeState, Topology};
 use crate::messages::Heartbeat;
 use crate::status::Upgrade;
 
-/// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns a node's last heartbeat,
-/// if the node is reachable.
+/// Returns the progress of the current upgrade, or `None` if no node offers the next version.
+/// `heartbeat` supplies the latest heartbeat of each reachable node.
 pub(crate) fn progress<'h>(
     topology: &Topology,
     heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,
@@ -31,7 +33,8 @@ pub(crate) fn progress<'h>(
     let mut upgrade = Upgrade { to, ..Upgrade::default() };
     let mut due_in_seconds = Some(0);
     for node in participants(topology) {
-        // A node that stops may return with any release.
+        // Treat a node that is shutting down as unreachable, because it may restart with any
+        // release.
         match heartbeat(node).filter(|it| !it.leaving).map(|it| it.upgrade) {
             Some(Some(offer)) if offer.version == to => {
                 upgrade.upgraded.push(node.0);
@@ -46,7 +49,8 @@ pub(crate) fn progress<'h>(
     (!upgrade.upgraded.is_empty()).then_some(upgrade)
 }
 
-/// The nodes that must run the new release. A lost node counts while it has replicas, as it may return.
+/// Returns the nodes that must run the new release. A lost node is included while it still has
+/// replicas, because it may come back.
 fn participants(topology: &Topology) -> impl Iterator<Item = NodeId> {
     let has_replicas = |node| topology.groups_of(node).next().is_some();
     let nodes =

@@ -1,11 +1,13 @@
-//! Measures the size and the load of the shards that this node leads, for its heartbeats.
+//! Measures the size and load of the shards that this node leads, which it reports in its
+//! heartbeats.
 //!
 //! ```text
 //!  commands ─▶ a counter for each range ──┬─▶ Usage of each shard ─▶ heartbeat ─▶ reconciler
 //!  records ──▶ a sample (`sizes.rs`) ─────┘
 //! ```
 //!
-//! Both are kept by range, so they stay valid when a shard is split.
+//! Both are tracked per slot range rather than per shard, so the measurements remain valid after a
+//! split.
 
 mod sizes;
 
@@ -26,15 +28,16 @@ use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
 use crate::tasks::blocking;
 
-/// Longest interval between two measurements of the load.
+/// Maximum interval between load measurements.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a sample of the records is this many times its duration, up to a limit.
+/// After sampling records, the task pauses for this multiple of the time that sampling took, up to
+/// `LONGEST_PAUSE`.
 const PAUSE_FACTOR: u32 = 100;
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
-/// The error of a measure, in standard deviations.
+/// The margin of error reported with each measurement, in standard deviations.
 const DEVIATIONS: f64 = 3.0;
 
-/// The task that measures shards.
+/// The background task that measures the size and load of shards.
 pub(crate) struct UsageMeter {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
@@ -42,7 +45,8 @@ pub(crate) struct UsageMeter {
     knowledge: Arc<Knowledge>,
     usages: Arc<Mutex<Usages>>,
     sizes: Sizes,
-    /// The last version and the live bytes of the store, and the shards here, at the last sample.
+    /// The store's last version, live bytes and local shards at the previous sample. Sampling is
+    /// skipped while they are unchanged.
     sampled: Option<(Sequence, u64, Vec<ShardId>)>,
     next_sample: Instant,
     idle: IdleWatch<(u64, Sequence, u64)>,
@@ -85,7 +89,7 @@ impl UsageMeter {
         }
     }
 
-    /// Samples the records, if that is due and they have changed.
+    /// Samples the records to estimate shard sizes, if a sample is due and the store has changed.
     async fn sample(&mut self, topology: &Topology) {
         let map = topology.shards();
         let begun = Instant::now();
@@ -127,7 +131,8 @@ impl UsageMeter {
             self.terms.insert(shard, term);
             let counts = map.numbers_of(shard)?.map(|range| shards.take_commands(range) as f64);
             let (total, peak) = counts.fold((0.0, 0.0), |(sum, peak), it| (sum + it, it.max(peak)));
-            // A new leader has seen only a part of the commands.
+            // Report no load in the first interval of a term, because a new leader has seen only
+            // some of the commands.
             let load = (terms_before.get(&shard) == Some(&term)).then(|| Measure {
                 total: rate(total),
                 peak: rate(peak),

@@ -1,7 +1,7 @@
-//! Estimates the bytes in each range of slots from a sample of the records.
+//! Estimates the size of each slot range from a sample of the records.
 //!
-//! All shards share one index, which knows neither slots nor lengths. Its order is that of a hash,
-//! so its first keys are a random sample. A small store is read completely.
+//! All shards share one index, which stores neither slots nor record lengths. Because the index is
+//! ordered by hash, its first keys form a random sample. A small store is read in full.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,17 @@ use aryavarth_topology::{CHANGES, Measure, ShardId, ShardMap, Slot, is_staged};
 use super::DEVIATIONS;
 use crate::reserved::is_reserved;
 
-/// The size of the sample: for each shard here, and its limits.
+/// Number of records to sample per local shard. The total is clamped between `FEWEST_RECORDS` and
+/// `MOST_RECORDS`.
 const RECORDS_PER_SHARD: u64 = 1 << 10;
 const FEWEST_RECORDS: u64 = 1 << 14;
 const MOST_RECORDS: u64 = 1 << 17;
-/// The sample of a keyspace ends after this many bytes.
+/// Maximum number of bytes to sample from one keyspace.
 const MOST_BYTES: u64 = 256 << 20;
-/// Records that are read at once.
+/// Number of records that the sampler reads per batch.
 const STEP: u64 = 64;
-/// Steps of this part of a circle, the golden ratio, cover it evenly.
+/// The fractional part of the golden ratio. Its multiples modulo 1 spread samples evenly over an
+/// ordered keyspace.
 const STRIDE: f64 = 0.618_033_988_75;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +30,7 @@ struct Estimate {
     variance: f64,
 }
 
-/// The sizes of the ranges that this node has completely.
+/// Estimated sizes of the slot ranges for which this node has a complete replica.
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
     ranges: BTreeMap<ShardId, Estimate>,
@@ -36,7 +38,8 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    /// Estimates the ranges of the shards `held`. Blocks.
+    /// Estimates the size of every slot range in the `held` shards. Blocks while it reads the
+    /// records.
     pub fn sample(
         store: &KvStore,
         map: ShardMap,
@@ -77,7 +80,8 @@ impl Sizes {
         Ok(Sizes { mean_variance: variance / ranges.len().max(1) as f64, ranges })
     }
 
-    /// `None` if the shard was not here.
+    /// Returns the estimated size of `shard`, or `None` if this node did not hold it when the
+    /// sample was taken.
     pub fn of(&self, map: ShardMap, shard: ShardId) -> Option<Measure> {
         let mut total = 0.0;
         let mut peak = 0.0;
@@ -88,14 +92,15 @@ impl Sizes {
             peak = estimate.bytes.max(peak);
             variance += estimate.variance;
         }
-        // The sample may have missed large records, such as it has found in other shards.
+        // Assume at least the mean variance, because the sample may have missed large records like
+        // those found in other shards.
         let variance = (self.mean_variance * f64::from(map.width(shard))).max(variance);
         let error = DEVIATIONS * variance.sqrt();
         Some(Measure { total: total as u64, peak: peak as u64, error: error as u64 })
     }
 }
 
-/// Records of one keyspace. Expired and corrupt ones count as empty.
+/// A sample of the records in one keyspace. Expired and corrupt records count as zero bytes.
 #[derive(Default)]
 struct Sample {
     /// The number of records in the keyspace.
@@ -115,7 +120,8 @@ impl Sample {
         Ok(())
     }
 
-    /// Neighbours in this order have the same slot, so the sample jumps.
+    /// Samples one record from an ordered keyspace. Successive calls jump around, because adjacent
+    /// records tend to share a slot.
     fn read_ordered(&mut self, keyspace: &Keyspace) {
         let rank = ((self.visited as f64 * STRIDE).fract() * self.len as f64) as u64;
         let record = keyspace.in_order(|view| view.entry_at(rank, weigh));

@@ -1,6 +1,7 @@
-//! Replaces the crate `protobuf-build`, which runs `protoc`, by a generator written in Rust.
+//! A stand-in for the `protobuf-build` crate that uses a pure Rust code generator, so that building
+//! does not require `protoc`.
 //!
-//! It has only the calls that the build script of `raft-proto` 0.7 makes.
+//! It implements only the methods that the build script of `raft-proto` 0.7 calls.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -21,17 +22,18 @@ impl Builder {
         Builder { directory: directory.into() }
     }
 
-    /// Does nothing: the generator has the imported files built in.
+    /// Does nothing, because the generator has the imported `.proto` files built in.
     pub fn includes(self, _directories: &[String]) -> Builder {
         self
     }
 
-    /// Does nothing, for the same reason as [`includes`](Builder::includes).
+    /// Does nothing. As with [`includes`](Builder::includes), the generator already has these files
+    /// built in.
     pub fn include_google_protos(self) -> Builder {
         self
     }
 
-    /// Writes `$OUT_DIR/protos/`.
+    /// Generates Rust code for `eraftpb.proto` in `$OUT_DIR/protos/`.
     pub fn generate(self) {
         let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets it")).join("protos");
         fs::create_dir_all(&out).expect("the build directory is writable");

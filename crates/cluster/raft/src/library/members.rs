@@ -1,4 +1,5 @@
-//! Configurations for raft-rs. Our log stores whole configurations; raft-rs takes their differences.
+//! Converts configurations for raft-rs. Our log stores complete configurations, whereas raft-rs
+//! expects incremental changes.
 
 use std::collections::BTreeSet;
 
@@ -31,14 +32,15 @@ pub(super) fn is_state_of(mut found: ConfState, members: &Membership) -> bool {
     found == state(members)
 }
 
-/// The change from `old` to `new`, if they are one [step](Membership::changed) apart.
+/// Returns the raft-rs change that turns `old` into `new`, assuming that they are one
+/// [step](Membership::changed) apart.
 pub(super) fn change(old: &Membership, new: &Membership) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     let mut push = |change_type, NodeId(node_id)| {
         change.changes.push(ConfChangeSingle { change_type, node_id, ..Default::default() });
     };
     match (old.goal(), new.goal()) {
-        // The empty change leaves joint consensus.
+        // An empty change tells raft-rs to leave joint consensus.
         (Some(_), _) => {}
         (None, Some(goal)) => {
             goal.iter().for_each(|node| push(AddNode, *node));
@@ -49,7 +51,8 @@ pub(super) fn change(old: &Membership, new: &Membership) -> ConfChangeV2 {
             let added = learners(new).find(|node| !old.addresses().contains_key(node));
             match learners(old).find(|node| !new.addresses().contains_key(node)) {
                 Some(removed) => push(RemoveNode, removed),
-                // With the invalid id, it changes nothing.
+                // If no learner was added either, use the invalid id, which makes the change a
+                // no-op.
                 None => push(AddLearnerNode, added.unwrap_or(NodeId(INVALID_ID))),
             }
         }

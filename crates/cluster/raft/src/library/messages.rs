@@ -1,4 +1,5 @@
-//! Requests and answers as the messages of raft-rs. No bytes of a peer reach its protobuf parser.
+//! Converts requests and responses to and from raft-rs messages. Bytes received from a peer never
+//! reach the protobuf parser of raft-rs.
 
 use aryavarth::{EntryId, EntryIndex, Term};
 use aryavarth_topology::NodeId;
@@ -13,9 +14,10 @@ use crate::protocol::{Ballot, Body, Response, Subject, Ticket};
 /// What raft-rs wants to send to a follower.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// One request with entries from this index, to find out whether the logs match.
+    /// Send a single request with entries starting at this index, to find out whether the logs
+    /// match.
     Probe(EntryIndex),
-    /// The entries from this index, without waiting for answers.
+    /// Pipeline the entries starting at this index, without waiting for responses.
     Stream(EntryIndex),
     Snapshot,
 }
@@ -26,7 +28,7 @@ fn message(msg_type: MessageType, from: NodeId, term: Term) -> Message {
 
 impl Library {
     fn step(&mut self, message: Message) {
-        // It fails only for proposals.
+        // The result can be ignored because `step` only fails for proposals.
         let _ = self.raw.raft.step(message);
     }
 
@@ -38,7 +40,7 @@ impl Library {
         self.raw.raft.mut_prs().get_mut(follower.0)
     }
 
-    /// Passes a [checked](crate::requests) request to raft-rs, and returns its answer.
+    /// Passes a [validated](crate::requests) request to raft-rs and returns the response.
     pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &Body<D>) -> Response {
         let (kind, position, committed) = match *body {
             Body::Vote { ballot: Ballot::PreVote, last, committed } => {
@@ -74,7 +76,7 @@ impl Library {
         }
     }
 
-    /// Passes an answer to raft-rs, if it fits its request.
+    /// Passes a response to raft-rs, unless it does not match the type of its request.
     pub fn answered(&mut self, ticket: Ticket, answer: Response) {
         let kind = match ticket.subject {
             Subject::Vote(Ballot::PreVote) => MsgRequestPreVoteResponse,
@@ -89,7 +91,8 @@ impl Library {
             (Subject::Vote(_) | Subject::Heartbeat { .. }, Response::Accepted)
             | (Subject::Heartbeat { .. }, Response::Syncing) => {}
             (Subject::Vote(ballot), Response::VoteDenied { committed }) => {
-                // A pre-vote is denied in the term that the sender had.
+                // A pre-vote asks about the next term, but its rejection must carry the candidate's
+                // current term.
                 reply.term -= u64::from(ballot == Ballot::PreVote);
                 (reply.commit_term, reply.commit) = (term_of(committed), index_of(committed));
                 reply.reject = true;
@@ -107,12 +110,14 @@ impl Library {
         }
         self.step(reply);
         if let Some(progress) = self.progress_mut(ticket.to) {
-            // In version 0.7.0, a late rejection can set it back too far (tikv/raft-rs#557).
+            // In raft-rs 0.7.0, a delayed rejection can move `next_idx` back too far
+            // (tikv/raft-rs#557).
             progress.next_idx = progress.next_idx.max(progress.matched + 1);
         }
     }
 
-    /// Takes the requests for votes and for a takeover, each with its receiver and term.
+    /// Removes and returns the pending vote and takeover requests, each with its recipient and
+    /// term.
     pub fn take_requests<D>(&mut self) -> Vec<(NodeId, Term, Body<D>)> {
         let mut requests = Vec::new();
         while let Some(sent) = self.raw.raft.msgs.pop() {
@@ -136,8 +141,9 @@ impl Library {
         requests
     }
 
-    /// Leaves the entries of a message to [`send_entries`](Library::send_entries). raft-rs would send
-    /// each proposal alone; this way, proposals share a request while the caller is busy.
+    /// Postpones the entries of a message until [`send_entries`](Library::send_entries) is called.
+    /// raft-rs would send each proposal separately, whereas deferring lets proposals be batched
+    /// while the caller is busy.
     fn defer(&mut self, sent: &Message) {
         if let Some((first, progress)) =
             sent.entries.first().zip(self.progress_mut(NodeId(sent.to)))
@@ -147,20 +153,23 @@ impl Library {
         }
     }
 
-    /// `None` while raft-rs waits for an answer.
+    /// Returns what raft-rs wants to send to `follower`, or `None` while it is waiting for a
+    /// response.
     pub fn flow(&self, follower: NodeId) -> Option<Flow> {
         let progress = self.raw.raft.prs().get(follower.0)?;
         let next = to_index(progress.next_idx)?;
         match progress.state {
             ProgressState::Snapshot => Some(Flow::Snapshot),
-            // With the next answer to a heartbeat, raft-rs notices that the entry is purged.
+            // If the next entry has been purged, raft-rs will notice on the next heartbeat
+            // response.
             _ if progress.is_paused() || next < self.log().start() => None,
             ProgressState::Probe => Some(Flow::Probe(next)),
             ProgressState::Replicate => Some(Flow::Stream(next)),
         }
     }
 
-    /// Counts the next entries of a follower's flow as sent. Returns the entry before them.
+    /// Marks the next `count` entries as sent to a follower, and returns the id of the entry that
+    /// precedes them.
     pub fn send_entries(&mut self, to: NodeId, count: usize) -> Option<EntryId> {
         self.raw.mut_store().fetched = Some(count as u64);
         self.raw.raft.send_append(to.0);
@@ -170,19 +179,21 @@ impl Library {
         to_id(sent.log_term, sent.index)
     }
 
-    /// Entries or a snapshot were not acknowledged. raft-rs probes after the next heartbeat.
+    /// Reports that a follower did not acknowledge entries or a snapshot. raft-rs probes it again
+    /// after the next heartbeat.
     pub fn report_failure(&mut self, follower: NodeId) {
         self.raw.report_unreachable(follower.0);
         self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
         let first = self.raw.raft.raft_log.first_index();
         if let Some(progress) = self.progress_mut(follower) {
-            // Perhaps only the answer was lost, and no new snapshot is needed.
+            // Probe within the retained log first, because no new snapshot is needed if only the
+            // response was lost.
             progress.next_idx = progress.next_idx.max(first);
             progress.pause();
         }
     }
 
-    /// Forgets what a follower has acknowledged.
+    /// Resets the replication progress that raft-rs has recorded for a follower.
     pub fn forget(&mut self, follower: NodeId) {
         let unknown = Progress::new(index_of(self.log().last()) + 1, self.raw.raft.max_inflight);
         if let Some(progress) = self.progress_mut(follower) {

@@ -1,16 +1,17 @@
-//! raft-rs, in our types.
+//! An adapter that exposes raft-rs through this crate's types.
 //!
-//! It is never ticked: [`Raft`](crate::Raft) keeps the time, and starts campaigns. So the random
-//! timeouts of raft-rs have no effect, and a seed determines each run. Its lease reads are not used:
-//! they count ticks, so a stalled leader would grant a stale read.
+//! raft-rs is never ticked. Instead, [`Raft`](crate::Raft) keeps track of time and starts
+//! elections, so the randomized timeouts of raft-rs have no effect and a seed determines each run.
+//! The lease reads of raft-rs are not used either, because they count ticks, which would let a
+//! stalled leader serve a stale read.
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | [`Library`]: its start, its state, proposals, syncs |
-//! | `messages.rs` | requests and answers as its messages |
-//! | `storage.rs` | the log as it reads it |
-//! | `members.rs` | configurations as its changes |
-//! | `numbers.rs` | terms and indexes as it counts them |
+//! | `mod.rs` | [`Library`]: initialization, state, proposals and syncs |
+//! | `messages.rs` | converts requests and responses to raft-rs messages |
+//! | `storage.rs` | presents the log to raft-rs |
+//! | `members.rs` | converts configurations to raft-rs configuration changes |
+//! | `numbers.rs` | converts terms and indexes to the numbering of raft-rs |
 
 mod members;
 mod messages;
@@ -39,7 +40,8 @@ pub(crate) struct Library {
     raw: RawNode<Storage>,
     /// The configuration that raft-rs uses.
     members: Arc<Membership>,
-    /// Each `Ready` with entries that are not durable yet, and their write.
+    /// The raft-rs `Ready` batches whose entries are not yet durable, each paired with the write
+    /// that stores them.
     unsynced: VecDeque<(ReadyNumber, WriteCount)>,
 }
 
@@ -47,7 +49,7 @@ pub(crate) struct Library {
 pub(crate) struct ReadyNumber(u64);
 
 impl Library {
-    /// Starts as a follower.
+    /// Creates a raft-rs node from the stored vote and log. The node starts as a follower.
     pub fn new(node: NodeId, vote: Vote, log: Log) -> Library {
         let voted_for = match vote.choice {
             Choice::Candidate(node) | Choice::Leader(node) if !planted!(VoteForgotten) => node.0,
@@ -60,7 +62,8 @@ impl Library {
             applied: commit,
             pre_vote: true,
             skip_bcast_commit: true,
-            // The caller limits a request, as only it knows the sizes.
+            // The caller limits the size of a request, because only it knows how large the entries
+            // are.
             max_size_per_msg: NO_LIMIT,
             ..Config::new(node.0)
         };
@@ -108,20 +111,22 @@ impl Library {
         self.raw.store().id_at(self.raw.raft.raft_log.committed)
     }
 
-    /// The last entry that is durable here.
+    /// Returns the last entry that is durable on this node.
     pub fn durable(&self) -> Option<EntryId> {
         self.raw.store().id_at(self.raw.raft.raft_log.persisted)
     }
 
-    /// Commits up to an entry that is known to be committed, if the log has it.
+    /// Advances the commit position to an entry that is known to be committed, provided that the
+    /// log contains it.
     pub fn learn_commit(&mut self, id: Option<EntryId>) {
         self.raw.raft.raft_log.maybe_commit(index_of(id), numbers::term_of(id));
     }
 
-    /// Begins an election on a voter whose entries are all durable.
+    /// Starts an election. This node must be a voter, and all of its entries must be durable.
     pub fn campaign(&mut self, ballot: Ballot) {
         if self.members.is_only_voter(self.node()) {
-            // raft-rs would lead before the term is durable, and use it again after a crash.
+            // raft-rs would make a sole voter the leader before its new term is durable, so the
+            // term could be reused after a crash.
             self.raw.raft.become_candidate();
         } else if ballot == Ballot::Transfer {
             self.step_down(self.vote().term);
@@ -131,7 +136,7 @@ impl Library {
         }
     }
 
-    /// Counts the vote of a candidate for itself, once it is durable.
+    /// Counts the candidate's vote for itself. Call this once the vote is durable.
     pub fn count_own_vote(&mut self) {
         self.step_own(MessageType::MsgRequestVoteResponse);
     }
@@ -141,7 +146,7 @@ impl Library {
         self.raw.raft.become_follower(numbers::term(term), INVALID_ID);
     }
 
-    /// Asks a follower with all entries to take over, also if it was asked before.
+    /// Asks a fully caught-up follower to take over leadership, even if it has been asked before.
     pub fn transfer(&mut self, to: NodeId) {
         self.raw.raft.abort_leader_transfer();
         self.raw.transfer_leader(to.0);
@@ -174,15 +179,17 @@ impl Library {
         if applied.is_ok_and(|state| members::is_state_of(state, &members)) {
             self.members = members;
         } else {
-            // No change leads to the first configuration, or to one that an operator has forced.
+            // The initial configuration, or one forced by an operator, cannot be expressed as an
+            // incremental change, so recreate the raft-rs node.
             let committed = self.committed();
             *self = Library::new(self.node(), self.vote(), self.log().clone());
             self.learn_commit(committed);
         }
     }
 
-    /// Takes all that raft-rs has ready. Returns the first new entry, if any: add the new entries to
-    /// the log, and call [`await_sync`](Library::await_sync).
+    /// Drains the pending output of raft-rs and returns the id of the first new entry, if any. The
+    /// caller must then add the new entries to the log and call
+    /// [`await_sync`](Library::await_sync).
     pub fn take_new_entries(&mut self) -> Option<(EntryId, ReadyNumber)> {
         while self.raw.has_ready() {
             let ready = self.raw.ready();
@@ -195,7 +202,8 @@ impl Library {
                 None => {}
             }
         }
-        // raft-rs waits only for configurations to be applied, and they are adopted at their commit.
+        // Report committed entries as applied. raft-rs only waits for configurations to be applied,
+        // and we adopt those as soon as they commit.
         let log = &self.raw.raft.raft_log;
         self.raw.advance_apply_to(log.committed.min(log.persisted));
         None

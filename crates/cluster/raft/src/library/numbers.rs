@@ -1,8 +1,10 @@
-//! Terms and indexes as raft-rs counts them: ours plus one, because it takes 0 for "none".
+//! Converts terms and indexes to and from raft-rs. Its numbers are ours plus one, because it
+//! reserves 0 to mean "none".
 
 use aryavarth::{EntryId, EntryIndex, Term};
 
-/// No group reaches this term or index. Greater ones are refused, so no addition overflows.
+/// Upper bound for terms and indexes, which no real group reaches. Larger values are rejected so
+/// that additions cannot overflow.
 pub(crate) const MAX_NUMBER: u64 = 1 << 62;
 
 pub(super) fn term(term: Term) -> u64 {

@@ -1,4 +1,5 @@
-//! The log as raft-rs reads it: entries without data, so no call waits for a disk or fails.
+//! The view of the log that raft-rs reads. Its entries have no payloads, so no call can block on
+//! the disk or fail with an I/O error.
 
 use aryavarth::EntryId;
 use raft_rs::eraftpb::{Entry, HardState, Snapshot};
@@ -8,13 +9,14 @@ use super::members;
 use super::numbers::{index_of, term_of, to_index};
 use crate::log::Log;
 
-/// Maximum number of committed entries that raft-rs gets at once.
+/// Maximum number of committed entries returned to raft-rs in one call.
 const COMMITTED_AT_ONCE: u64 = 1024;
 
 pub(super) struct Storage {
     pub log: Log,
     pub initial: HardState,
-    /// While a request is built: the number of entries that the caller has read for it.
+    /// The number of entries that the caller has read for the append request being built, or `None`
+    /// at other times.
     pub fetched: Option<u64>,
 }
 
@@ -62,7 +64,8 @@ impl raft_rs::Storage for Storage {
         Ok(index_of(self.log.last()))
     }
 
-    /// The oldest snapshot that would do. The caller sends its applied state, which is no older.
+    /// Describes the oldest snapshot that would suffice. The caller actually sends its applied
+    /// state, which is at least as recent.
     fn snapshot(&self, _at_least: u64, _to: u64) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = index_of(self.log.purged());

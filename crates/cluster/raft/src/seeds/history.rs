@@ -1,9 +1,11 @@
-//! The guarantees of Raft, checked from outside against the disks of all nodes.
+//! Checks Raft's safety guarantees externally, by inspecting the disks of all nodes.
 //!
-//! - A term has one leader, and a new leader has all entries that were committed in earlier terms.
-//! - All nodes commit the same entries. A majority has each on its disk by then, and keeps it.
-//! - A configuration shares a set of voters with the previous one, and follows a committed one.
-//! - While a node has a lease, no node leads a later term. Followers keep their promises.
+//! - Each term has at most one leader, and a new leader has every entry committed in earlier terms.
+//! - All nodes commit the same entries. An entry is durable on a majority when it commits, and is
+//!   never removed afterwards.
+//! - Each configuration shares a voter set with the previous one, which must already be committed.
+//! - While a node holds a lease, there is no leader in a later term, and followers honor the leases
+//!   that they have granted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +23,14 @@ pub type Checked = Result<(), String>;
 
 #[derive(Default)]
 pub struct History {
-    /// Each with the term of the node that first committed it.
+    /// All committed entries, each paired with the term of the node that first committed it.
     pub committed: Vec<(Entry, Term)>,
     pub leaders: BTreeMap<Term, usize>,
     pub configs: Vec<Arc<Membership>>,
-    /// By node: the leader whose heartbeat it has last answered, and until when that one relies on it.
+    /// For each node, the leader whose heartbeat it last acknowledged and the time until which that
+    /// leader relies on the lease.
     promises: BTreeMap<NodeId, (NodeId, u64)>,
-    /// The configuration that the current node used before its step.
+    /// The configuration that the node being stepped was using before the current step.
     pub members_before_step: Arc<Membership>,
     /// Whether the current step has committed a configuration.
     pub has_new_config: bool,
@@ -45,7 +48,7 @@ impl History {
         }
     }
 
-    /// A node has committed all entries up to `up_to`.
+    /// Records and validates that a node has committed all entries up to `up_to`.
     pub fn note_commit(&mut self, nodes: &[Node], node: usize, up_to: EntryId) -> Checked {
         let own = &nodes[node];
         let entries = own.cached.from(after(own.applied.last)).iter();
@@ -82,7 +85,7 @@ impl History {
         Ok(())
     }
 
-    /// A node is about to remove its entries after `last`.
+    /// Checks that `node` can remove its entries after `last` without losing a committed entry.
     pub fn check_removal(&self, node: &Node, last: Option<EntryId>) -> Checked {
         let is_committed = |entry: &&Entry| {
             let known = self.committed.get(entry.id.index.0 as usize);
@@ -95,7 +98,7 @@ impl History {
         }
     }
 
-    /// A leader is about to append a configuration.
+    /// Checks that the previous configuration is committed before `leader` appends a new one.
     pub fn check_change(&self, leader: &Node) -> Checked {
         let is_config = |entry: &&Entry| matches!(entry.payload, Payload::Members(_));
         match leader.cached.log.iter().rfind(is_config) {
@@ -106,7 +109,7 @@ impl History {
         }
     }
 
-    /// Checks that the newest configuration in a node's log is the only one that it does not use yet.
+    /// Checks that a node's active configuration is at most one change behind its log.
     pub fn check_lag(&self, node: &Node) -> Checked {
         match node.raft.as_ref().and_then(|raft| raft.log().proven_committed()) {
             Some(entry) => Err(format!("a node is two configurations behind, from {entry}")),
@@ -114,7 +117,8 @@ impl History {
         }
     }
 
-    /// A node has changed its vote. A later term alone does not end its promise.
+    /// Records that a node has changed its vote. Merely moving to a later term does not release the
+    /// node from a lease that it has granted.
     pub fn note_vote(&mut self, node: NodeId, vote: Vote) {
         if matches!(vote.choice, Choice::Leader(_)) || vote.choice == Choice::Candidate(node) {
             self.promises.remove(&node);
@@ -125,7 +129,8 @@ impl History {
         self.promises.insert(node, (leader, now + lease.as_millis() as u64 * 9 / 10));
     }
 
-    /// A node has accepted the request of a sender with this lease.
+    /// Checks that an accepted request does not violate a lease granted earlier. An accepted
+    /// heartbeat is recorded as a new grant.
     pub fn check_promise(
         &mut self,
         ticket: Ticket,
@@ -154,7 +159,8 @@ impl History {
 
 /// Checks that a majority would still use the configuration of `leader` after a power failure.
 pub fn check_commit_is_saved(nodes: &[Node], leader: &Raft) -> Checked {
-    // After a snapshot, the entry of the configuration is not known. The first one needs no commit.
+    // Skip the initial configuration, which needs no commit, and configurations from a snapshot,
+    // whose entry is unknown.
     let config = leader
         .log()
         .committed_config()

@@ -1,11 +1,12 @@
-//! Faults that last. While one does, the group must commit writes again within a bound.
+//! Persistent network faults. The group must resume committing writes within a bounded time even
+//! though the fault remains.
 
 use crate::{Body, Payload, Request};
 
-/// A fault, and the nodes that have it.
+/// A persistent network fault and the nodes that it affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lasting {
-    /// Each message takes so many milliseconds longer.
+    /// Every message is delayed by the given number of milliseconds.
     Delay(u64),
     /// The node's round trips take longer than a lease.
     Slow(usize),
@@ -13,7 +14,7 @@ pub enum Lasting {
     CannotSend(usize),
     CannotReceive(usize),
     CutLink(usize, usize),
-    /// The node's requests are lost if they have data, as with a wrong MTU.
+    /// The node's requests are dropped if they carry data, as happens with a misconfigured MTU.
     LargePacketsLost(usize),
 }
 

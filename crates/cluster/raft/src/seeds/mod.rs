@@ -1,12 +1,13 @@
-//! Runs groups under faults, each run determined by a seed. Planted bugs show that the runs find
-//! what they should. `SEEDS=100000 cargo test -p aryavarth-raft --release` runs more of them.
+//! Randomized tests that run Raft groups under injected faults. Each run is fully determined by its
+//! seed, and deliberately planted bugs verify that the tests detect what they should. To try more
+//! seeds, run `SEEDS=100000 cargo test -p aryavarth-raft --release`.
 //!
 //! | file | content |
 //! |---|---|
-//! | `world.rs` | the events: messages, syncs, clients, faults |
-//! | `node.rs` | one node: its disk, its clock, its values |
-//! | `lasting.rs` | faults that last |
-//! | `history.rs` | the guarantees of Raft |
+//! | `world.rs` | the event loop: messages, syncs, clients and faults |
+//! | `node.rs` | a simulated node with its disk, clock and values |
+//! | `lasting.rs` | persistent network faults |
+//! | `history.rs` | checks of Raft's safety guarantees |
 
 mod history;
 mod lasting;
@@ -49,7 +50,8 @@ pub(crate) enum Bug {
     StuckLeaderStays,
 }
 
-/// Each with a seed that has found it. After a change of the core, the test prints the new seeds.
+/// Every planted bug, paired with a seed that is known to detect it. If a change to the Raft core
+/// invalidates a seed, the test prints a new one.
 const BUGS: [(Bug, u64); 27] = [
     (Bug::AckBeforeSync, 0),
     (Bug::VoteBeforeSync, 0),
@@ -80,7 +82,7 @@ const BUGS: [(Bug, u64); 27] = [
     (Bug::StuckLeaderStays, 29),
 ];
 
-/// The number of seeds that `.ci/run` runs. They must find each bug.
+/// The number of seeds that `.ci/run` tries. Every planted bug must be detected within this many.
 const BOUND: u64 = 10_000;
 
 thread_local! {

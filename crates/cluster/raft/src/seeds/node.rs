@@ -1,4 +1,5 @@
-//! A simulated node: a disk that loses unsynced writes, a clock with its own rate, and the values.
+//! A simulated node, consisting of a disk that loses unsynced writes, a drifting clock and a small
+//! key-value state machine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,10 +24,10 @@ pub fn place(id: NodeId) -> usize {
     id.0 as usize - 1
 }
 
-/// The data of an entry.
+/// A client operation, stored as the payload of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Its place in the history.
+    /// The index of this operation in the history of client calls.
     pub call: usize,
     pub key: usize,
     pub request: Request,
@@ -36,7 +37,7 @@ pub type Entry = crate::Entry<Command>;
 pub type Raft = crate::Raft<Command>;
 pub type Write = crate::Write<Command>;
 
-/// The result of all entries up to `last`; also a snapshot.
+/// The state machine after applying all entries up to `last`. It also serves as a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     pub last: Option<EntryId>,
@@ -45,7 +46,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Applies the next entry. Returns its call and the reply.
+    /// Applies the next entry. For a client operation, returns its call index and reply.
     pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
         self.last = Some(entry.id);
         match &entry.payload {
@@ -65,26 +66,27 @@ impl Applied {
 pub struct Disk {
     pub vote: Vote,
     leader_lease: Duration,
-    /// The last `Write::Commit`, and the last one before a `Write::Vote`. A restart finds the second.
+    /// The position of the last `Write::Commit`. It survives a restart only after a `Write::Vote`
+    /// has copied it to `saved_commit`.
     committed: Option<EntryId>,
     pub saved_commit: Option<EntryId>,
-    /// The purged entries.
+    /// The state produced by the entries that have been purged from the log.
     pub base: Applied,
     pub log: Vec<Entry>,
 }
 
 impl Disk {
-    /// The number of entries in `log` before `index`.
+    /// Returns the position in `log` of the entry at `index`.
     fn place(&self, index: EntryIndex) -> usize {
         (index.0 - after(self.base.last).0) as usize
     }
 
-    /// The entries from `index` on, which is not purged.
+    /// Returns the entries starting at `index`, which must not have been purged.
     pub fn from(&self, index: EntryIndex) -> &[Entry] {
         &self.log[self.place(index)..]
     }
 
-    /// Whether the log has this committed entry, or has purged it.
+    /// Returns whether the log contains the committed entry `id` or has already purged it.
     pub fn has(&self, id: EntryId) -> bool {
         id.index < after(self.base.last)
             || self.log.get(self.place(id.index)).is_some_and(|entry| entry.id == id)
@@ -113,19 +115,19 @@ impl Disk {
 pub struct Node {
     id: NodeId,
     pub timeouts: Timeouts,
-    /// The rate of its clock, in percent.
+    /// The speed of the node's clock, as a percentage of real time.
     rate: u32,
-    /// `None` while the node is down.
+    /// The running Raft instance, or `None` while the node is down.
     pub raft: Option<Raft>,
     pub idle: Option<Idle>,
-    /// Counts the starts, so that events from before a crash are ignored.
+    /// Counts restarts, so that events scheduled before a crash can be ignored.
     pub run: u64,
     pub durable: Disk,
-    /// The disk as the process reads it.
+    /// The disk contents as seen by the process, including unsynced writes.
     pub cached: Disk,
     unsynced: VecDeque<Write>,
     pub applied: Applied,
-    /// Answers that wait for a sync, each with the node that has asked and its run.
+    /// Replies that are waiting for a sync, each with the requesting node and its restart count.
     pub held: Vec<(Reply, (usize, u64), Ticket)>,
     pub is_receiving_snapshot: bool,
 }
@@ -173,7 +175,7 @@ impl Node {
         self.raft = Some(Raft::new(self.id, self.timeouts.clone(), stored, self.clock(now), seed));
     }
 
-    /// A power failure: a random prefix of the unsynced writes survives.
+    /// Simulates a power failure in which a random prefix of the unsynced writes survives.
     pub fn crash(&mut self, random: &mut fastrand::Rng) {
         let kept = random.usize(..=self.unsynced.len());
         self.unsynced.iter().take(kept).for_each(|write| self.durable.write(write));
@@ -194,7 +196,7 @@ impl Node {
         self.unsynced.drain(..end).for_each(|write| self.durable.write(&write));
     }
 
-    /// Replaces the log by a snapshot, durably.
+    /// Durably replaces the log with a snapshot.
     pub fn install(&mut self, snapshot: Applied) {
         self.unsynced.drain(..).for_each(|write| self.durable.write(&write));
         self.durable = Disk { base: snapshot.clone(), log: Vec::new(), ..self.durable };
@@ -210,7 +212,7 @@ impl Node {
         format!("{:?} {vote:?} {last:?} {applied:?} {:?}", raft.role(), raft.members())
     }
 
-    /// Whether it may answer a read alone.
+    /// Returns whether the node holds a lease that lets it serve reads locally.
     pub fn has_lease(&self, now: u64) -> bool {
         let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease);
         let lease = self.idle.as_ref().map_or(lease, Idle::lease);

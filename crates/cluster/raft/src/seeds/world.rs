@@ -1,8 +1,9 @@
-//! Five nodes, their clients and operators, a bad network, and crashes. Times are in milliseconds.
+//! Simulates five nodes with clients, operators, an unreliable network and crashes. All times are
+//! in milliseconds.
 //!
-//! Besides the guarantees in `history.rs`, the replies to clients must be linearizable. After the
-//! short faults have ended, a lasting one begins, under which writes must commit. After that, all
-//! members must apply new writes.
+//! In addition to the guarantees checked in `history.rs`, the replies to clients must be
+//! linearizable. A run starts with transient faults, followed by one persistent fault under which
+//! writes must still commit. After that fault is lifted, all members must apply new writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,15 +25,16 @@ use crate::{
 
 const NODES: usize = 5;
 const FAULTS_END: u64 = 6_000;
-/// How long the group may take to commit writes again. Four times that with delays, as votes may then be
-/// split ten times in a row.
+/// Time in milliseconds that the group may take to resume committing writes. The limit is
+/// quadrupled when messages are delayed, because the vote can then split ten times in a row.
 const RECOVERY: u64 = 2_000;
-/// After so long, a request with entries counts as failed.
+/// Time in milliseconds after which an append request is considered failed.
 const REQUEST_TIMEOUT: u64 = 150;
-/// The time of the checker grows exponentially with the number of concurrent writes.
+/// Maximum number of uncommitted writes, because the linearizability check takes exponential time
+/// in the number of concurrent writes.
 const MAX_UNCOMMITTED: u64 = 10;
 
-/// A node, and the number of its run.
+/// Identifies a process by its node index and restart count.
 type Process = (usize, u64);
 
 enum Event {
@@ -53,7 +55,7 @@ enum Event {
         ticket: Ticket,
         snapshot: Applied,
     },
-    /// An event for one run of a node.
+    /// An event for a specific process, which is dropped if the node has crashed since.
     Local(Process, Local),
     Tick(usize),
     Call,
@@ -81,21 +83,22 @@ struct PendingRead {
 pub struct World {
     random: fastrand::Rng,
     now: u64,
-    /// By time, and then in the order in which they were scheduled.
+    /// Pending events, ordered by time and then by the order in which they were scheduled.
     events: BTreeMap<(u64, u64), Event>,
     scheduled: u64,
     nodes: Vec<Node>,
-    /// The directions in which no message arrives.
+    /// Directed links `(from, to)` on which all messages are dropped.
     cut: BTreeSet<(usize, usize)>,
     lasting: Option<Lasting>,
     /// Former members that an operator has switched off.
     retired: BTreeSet<usize>,
-    /// Percent of the messages that are lost; as many are duplicated, and as many delayed.
+    /// Percentage of messages that are lost. The same percentage applies to duplicated and to
+    /// delayed messages.
     loss: u8,
     slowest_disk: u64,
     entries_per_request: usize,
-    /// Percent of the calls that clients omit while faults happen. Only in an idle group does a node
-    /// that is cut off keep a complete log.
+    /// Percentage of calls that clients skip during the fault phase. This matters because a
+    /// partitioned node keeps a complete log only if the group is idle.
     idleness: u8,
     calls: Vec<Call<usize>>,
     reads: Vec<PendingRead>,
@@ -134,7 +137,8 @@ impl World {
         }
     }
 
-    /// Returns the numbers of answered calls, leaders, configurations and installed snapshots.
+    /// Runs the simulation and returns the numbers of answered calls, leaders, configurations and
+    /// installed snapshots.
     pub fn run(mut self) -> Result<[usize; 4], String> {
         let voters = [1, 3, 3, 5][self.random.usize(..4)];
         let voters: Vec<_> = (0..voters).map(|node| (id(node), String::new())).collect();
@@ -143,7 +147,7 @@ impl World {
             self.after(1, Event::Tick(node));
         }
         self.step(0, |raft| raft.initialize(Membership::of_voters(&voters).unwrap()).unwrap())?;
-        // No crash may take the first entry.
+        // Sync the initial entry so that no crash can lose it.
         let written = self.nodes[0].raft.as_ref().unwrap().written();
         self.nodes[0].sync(written);
         [Event::Call, Event::Operation, Event::Fault].into_iter().for_each(|it| self.after(1, it));
@@ -156,7 +160,7 @@ impl World {
         self.events.retain(|_, event| !matches!(event, Event::Call));
         self.run_for(300)?;
         self.check_recovery()?;
-        // The other calls were never committed, so they must have no effect.
+        // Unanswered calls were never committed, so the history must be linearizable without them.
         self.calls.retain(|call| call.end.is_some());
         check::check(&self.calls)?;
         let History { leaders, configs, .. } = &self.history;
@@ -174,7 +178,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs until ten new writes are committed, and a node has a lease if any can.
+    /// Runs until ten new writes have committed and, unless all messages are delayed, some node
+    /// holds a lease.
     fn await_progress(&mut self) -> Checked {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
         let earlier = self.calls.len();
@@ -325,7 +330,8 @@ impl World {
                 let entries = cached.from(after(applied.last)).iter();
                 for entry in entries.take_while(|entry| entry.id.index <= up_to.index) {
                     if let Some((call, answer)) = applied.apply(entry) {
-                        // The earliest possible reply, which is the hardest to explain.
+                        // Record the earliest possible reply time, which makes the linearizability
+                        // check strictest.
                         self.calls[call].end.get_or_insert((answer, self.now));
                     }
                 }
@@ -393,7 +399,7 @@ impl World {
         }
     }
 
-    /// A fault that leaves a majority able to talk to each other.
+    /// Picks a persistent fault that still lets a majority of nodes communicate.
     fn lasting_fault(&mut self) -> Lasting {
         let leader = self.any_leader().unwrap_or(0);
         let other = self.random.usize(..NODES);
@@ -403,12 +409,13 @@ impl World {
                 if self.random.u8(..4) > 0 { (leader, other) } else { (other, leader) };
             return Lasting::of_node(&mut self.random, node, other);
         }
-        // The election, too, must work with round trips of up to three quarters of a lease.
+        // Crash the leader to check that elections also work with round trips of up to three
+        // quarters of a lease.
         self.crash(leader);
         Lasting::Delay(self.random.u64(15..=35))
     }
 
-    /// Switches off the former members, once the newest leader says that they are not needed.
+    /// Shuts down former members once the current leader reports that they are no longer needed.
     fn retire_former_members(&mut self, node: usize) -> Checked {
         let Some(raft) = self.nodes[node].raft.as_ref().filter(|it| it.is_ready()) else {
             return Ok(());
@@ -427,14 +434,15 @@ impl World {
         self.after(longest, Event::Start(node));
     }
 
-    /// One of the nodes that believe that they lead.
+    /// Returns a random node among those that believe they are the leader.
     fn any_leader(&mut self) -> Option<usize> {
         let leads = |node: &Node| node.raft.as_ref().is_some_and(|it| it.role() == Role::Leader);
         let leaders: Vec<usize> = (0..NODES).filter(|node| leads(&self.nodes[*node])).collect();
         self.random.choice(leaders)
     }
 
-    /// An operator changes the members, transfers leadership, or purges a log.
+    /// Performs a random operator action: a membership change, a leadership transfer or a log
+    /// purge.
     fn operate(&mut self) -> Checked {
         let kind = self.random.u8(..12);
         let other = self.random.usize(..NODES);
@@ -467,7 +475,7 @@ impl World {
         let call = self.calls.len();
         let key = self.random.usize(..KEYS);
         let kind = self.random.u8(..6);
-        // Only reads with a lease let a group stay idle.
+        // Lease reads are never skipped, because they are the only calls that leave a group idle.
         if !matches!(kind, 2 | 3) && self.now < FAULTS_END && self.random.u8(..100) < self.idleness
         {
             return Ok(());
@@ -519,7 +527,8 @@ impl World {
         });
     }
 
-    /// Passes an input to a node, and performs its outputs. `None` if the node is down.
+    /// Passes an input to a node and performs the resulting actions. Returns `None` if the node is
+    /// down.
     fn step<T>(
         &mut self,
         node: usize,
@@ -536,7 +545,8 @@ impl World {
         raft.set_time(now);
         self.history.members_before_step = Arc::clone(raft.members());
         let result = input(raft);
-        // In percent. Crashes at random times seldom hit the moments that matter.
+        // Probability, in percent, of crashing right after this step. Crashes at purely random
+        // times rarely hit the critical windows.
         let mut crash_risk = 0;
         for output in raft.outputs().collect::<Vec<_>>() {
             match output {
@@ -560,7 +570,8 @@ impl World {
         self.history.check_leases(&self.nodes, self.now).map(|()| Some(result))
     }
 
-    /// Returns the risk of a crash after this write.
+    /// Validates and performs a write. Returns the probability, in percent, with which the node
+    /// should crash afterwards.
     fn write(&mut self, node: usize, write: Write) -> Result<u8, String> {
         let process = self.process(node);
         let own = &self.nodes[node];
@@ -624,7 +635,8 @@ impl World {
                         ticket,
                         snapshot: snapshot.clone(),
                     });
-                    // The connection breaks or times out, perhaps after the answer.
+                    // The connection eventually breaks or times out, possibly after the response
+                    // has arrived.
                     self.after(200, Event::Local(from, Local::Response(ticket, Response::Refused)));
                 }
             }
@@ -680,7 +692,8 @@ impl World {
         if is_doubled {
             self.after(300, arrival());
         }
-        // Under a lasting fault, messages stay in order, as on one connection.
+        // Under a persistent fault, messages are delivered in order, as they would be on a single
+        // connection.
         match self.lasting {
             Some(fault) => self.at(self.now + 2 + fault.delay(from, to), arrival()),
             None => self.after(if is_late { 150 } else { 4 }, arrival()),

@@ -1,13 +1,15 @@
-//! How far a new replica has received its first snapshot, so that it can continue after a restart.
+//! Persists how much of its first snapshot a new replica has received, so that the transfer can
+//! resume after a restart.
 //!
 //! ```text
 //!  snapshot u64 │ replica u64 │ chunks u64 │ before u64; all ones: none │ splits      little-endian
 //! ```
 //!
 //! # Invariants
-//! - A bookmark is written after the chunks that it counts, to the same log.
-//! - Only a replica without entries has one: applying an entry could overwrite a chunk's record.
-//! - It is removed before any record of these chunks is.
+//! - A bookmark is written after the chunks that it counts, and to the same log.
+//! - Only a replica without entries has a bookmark, because applying an entry could overwrite a
+//!   record from a chunk.
+//! - A bookmark is removed before any record of the chunks that it counts.
 
 use aryavarth::{KvStore, Result, Sequence, WriteBatch};
 use bytes::Buf as _;
@@ -18,18 +20,19 @@ use crate::split::bookmark_key;
 #[derive(Debug, Default)]
 pub(super) struct Bookmark {
     pub snapshot: u64,
-    /// Differs for a replica that was removed and created again.
+    /// Identifies the replica instance. The value changes if the replica is removed and recreated.
     pub replica: u64,
     pub chunks: u64,
-    /// The newest version before the first chunk, if older records may exist.
+    /// The store's latest sequence number before the first chunk was written, or `None` if no older
+    /// records can exist.
     pub before: Option<Sequence>,
-    /// The splits of the shard, from the snapshot. Written at the end: until then the log of the
-    /// replica counts.
+    /// The shard's split record from the snapshot. It is only installed at the end of the transfer,
+    /// because until then the replica's log is authoritative.
     pub splits: Vec<u8>,
 }
 
 impl Bookmark {
-    /// `None` also if it cannot be read.
+    /// Reads the bookmark of `shard`. Returns `None` if it is missing or unreadable.
     pub fn read(store: &KvStore, shard: ShardId) -> Option<Bookmark> {
         let bytes = store.get(bookmark_key(shard)).ok()??;
         let mut rest = &bytes[..];
@@ -42,7 +45,7 @@ impl Bookmark {
         Some(Bookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
     }
 
-    /// The write that stores it.
+    /// Returns a write batch that stores this bookmark for `shard`.
     pub fn batch(&self, shard: ShardId) -> WriteBatch {
         let before = self.before.map_or(u64::MAX, |before| before.0);
         let numbers = [self.snapshot, self.replica, self.chunks, before].map(u64::to_le_bytes);

@@ -1,11 +1,13 @@
-//! Makes a stopped replica the only member of its group, without asking the other members.
+//! Forces a stopped replica to become the only member of its group, without the consent of the
+//! other members.
 //!
 //! ```text
 //!  all its entries are applied ─▶ a later term ─▶ the log is reset, as after a snapshot, with the new members
 //! ```
 //!
-//! The reset is one write, so a crash leaves the old group or the new one. The new log begins after
-//! the logs of all other replicas, so each of them needs a snapshot, which replaces all its records.
+//! The reset is a single atomic write, so a crash leaves either the old group or the new one. The
+//! new log starts beyond the end of every other replica's log. Each of those replicas therefore
+//! needs a snapshot, which replaces all of its records.
 
 use std::collections::BTreeSet;
 
@@ -20,37 +22,43 @@ use crate::security::identity::NodeId;
 use crate::split;
 use crate::store::{NodeStore, ShardData};
 
-/// The new beginning of a group.
+/// Parameters for forcibly restarting a Raft group with this node as its only member.
 #[derive(Debug)]
 pub struct Restart {
     pub shard: ShardId,
-    /// Has a later term and a higher index than any remaining replica knows.
+    /// The entry at which the new log starts. Its term and index are higher than any that a
+    /// surviving replica has seen.
     pub base: EntryId,
-    /// This node, and its address.
+    /// The id and address of this node.
     pub member: (NodeId, String),
-    /// All shards after this one. The replica may have missed the splits that created some of them.
+    /// All shards ordered after this one. The replica may have missed the splits that created some
+    /// of them.
     pub later: BTreeSet<ShardId>,
-    /// Shards among them that get a replica with the keys from before such a split.
+    /// The shards in `later` that get a local replica, inheriting the keys that this replica held
+    /// before the missed split.
     pub heirs: BTreeSet<ShardId>,
-    /// A node that never answers. It is a voter of the heirs, so that they wait for their own restart.
+    /// A node that will never respond. It is made a voter of the shards in `heirs`, so that they
+    /// have no quorum until they are forcibly restarted too.
     pub lost: NodeId,
-    /// Written together with the new members.
+    /// Additional writes that are applied atomically with the new membership.
     pub effects: WriteBatch,
 }
 
-/// The last entry of a replica. `None` if it has not received its first snapshot.
+/// Returns the last entry of a replica, or `None` if the replica has not received its first
+/// snapshot.
 ///
 /// # Errors
-/// If there is no such replica.
+/// Fails if this node has no replica of `shard`.
 pub fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<EntryId>> {
     let state = data.replica(shard)?.state()?;
     Ok(state.applied.and(state.last))
 }
 
-/// The sets of voters whose majorities a replica needs: now, and once its entries are committed.
+/// Returns every voter set in which a replica needs a majority, either now or once its pending
+/// entries are committed.
 ///
 /// # Errors
-/// If the log cannot be read.
+/// Fails if the log cannot be read.
 pub fn voter_sets(data: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<NodeId>>> {
     let log = data.replica(shard)?;
     let state = log.state()?;
@@ -73,20 +81,21 @@ pub fn voter_sets(data: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<Nod
     Ok(sets)
 }
 
-/// Applies all entries of a stopped replica: each of them may have been acknowledged.
+/// Applies all entries of a stopped replica, because any of them may have been acknowledged to a
+/// client.
 ///
 /// # Errors
-/// If the log cannot be read.
+/// Fails if the log cannot be read.
 pub fn apply_all(data: &EngineStore, shard: ShardId) -> Result<()> {
     let Some(last) = last_entry(data, shard)? else { return Ok(()) };
     Ok(data.log(shard)?.apply(last.index)?)
 }
 
 impl Restart {
-    /// Call this after [`apply_all`]. Durable when it returns.
+    /// Durably resets the replica's log and membership. Call [`apply_all`] first.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     pub fn write(self, data: &EngineStore) -> Result<()> {
         let Restart { shard, base, member, later, heirs, lost, mut effects } = self;
         let config = config_of(std::slice::from_ref(&member))?;
@@ -96,7 +105,8 @@ impl Restart {
             if let Some(next) = later.first() {
                 effects.set(split::split_key(shard), split::encode(&[*next].into()));
             }
-            // Removes what an unfinished snapshot has left.
+            // Go through snapshot installation, which removes any records left by an unfinished
+            // snapshot.
             let mut install = data.begin_install(shard)?;
             install.chunk(&effects)?;
             return Ok(install.finish(base, &config)?);
@@ -117,7 +127,8 @@ impl Restart {
             }
         }
         let writes = ResetWrites { effects, left_behind: &missed - &heirs };
-        // Locked, so that a removal sees the keys that are left behind together with the splits.
+        // Hold the lock so that a concurrent key removal sees the orphaned keys and the new splits
+        // atomically.
         let locked = data.splits.as_ref().map(|splits| (splits, splits.notified.lock()));
         log.reset_with(base, Some((base, &config)), &writes)?;
         if let Some((splits, mut notified)) = locked {

@@ -1,4 +1,5 @@
-//! The horizon of a replica: the newest entry whose effects a snapshot may have brought.
+//! Tracks a replica's *horizon*, which is the newest entry whose effects may have arrived in a
+//! snapshot.
 //!
 //! ```text
 //!  … ── last entry here ── … ── base of the snapshot ── … ── horizon
@@ -6,13 +7,14 @@
 //!  the record:   term u64 │ index u64        little-endian
 //! ```
 //!
-//! A snapshot is written over the old records, and writes go on while it is read. So until the log
-//! reaches the horizon, the records are of different moments. Raft never elects such a replica, but
-//! the recovery of a lost majority may have no other.
+//! A snapshot is not a point-in-time copy: the leader keeps accepting writes while reading it, and
+//! the follower writes it over its old records. Until the follower's log reaches the horizon, its
+//! records are therefore a mix from different points in time. Raft never elects such a replica, but
+//! recovery from a lost quorum may have no other replica to use.
 //!
 //! # Invariants
-//! - Each chunk contains the horizon as a record, so both are written atomically.
-//! - A horizon is a committed entry, and never goes back.
+//! - Every chunk includes the horizon as a record, so that data and horizon are written atomically.
+//! - The horizon is always a committed entry and never moves backwards.
 
 use aryavarth::{Result, WriteBatch};
 use bytes::Buf as _;
@@ -26,22 +28,23 @@ pub(super) fn decode(mut record: &[u8]) -> Option<EntryId> {
 }
 
 impl EngineStore {
-    /// The entry that the log of a replica must reach before its records are consistent, if any.
+    /// Returns the entry that a replica's log must reach before its records are consistent, or
+    /// `None` if it has already reached it.
     ///
     /// # Errors
-    /// If there is no such replica.
+    /// Fails if this node has no replica of `shard`.
     pub fn inconsistent_until(&self, shard: ShardId) -> Result<Option<EntryId>> {
         let Some(horizon) = self.horizon(shard) else { return Ok(None) };
         let is_in_log = self.replica(shard)?.id_at(horizon.index)? == Some(horizon);
         Ok((!is_in_log && !self.has_applied(shard, horizon)).then_some(horizon))
     }
 
-    /// Whether the records of a replica are exactly those after its last applied entry.
+    /// Returns whether a replica's records are exactly the state as of its last applied entry.
     pub fn is_of_one_moment(&self, shard: ShardId) -> bool {
         self.horizon(shard).is_none_or(|horizon| self.has_applied(shard, horizon))
     }
 
-    /// `None` also if it cannot be read.
+    /// Returns the stored horizon of `shard`, or `None` if it is missing or unreadable.
     fn horizon(&self, shard: ShardId) -> Option<EntryId> {
         decode(&self.store.get(horizon_key(shard)).ok()??)
     }
@@ -51,17 +54,20 @@ impl EngineStore {
         applied.is_some_and(|applied| applied.index >= entry.index)
     }
 
-    /// Adds the later one of `entry` and this replica's horizon to a chunk.
+    /// Adds a horizon record to a chunk, using `entry` or this replica's own horizon, whichever is
+    /// later.
     pub(super) fn add_horizon(&self, shard: ShardId, entry: Option<EntryId>, to: &mut WriteBatch) {
         if let Some(EntryId { term, index }) = entry.max(self.horizon(shard)) {
             to.set(horizon_key(shard), [term.0, index.0].map(u64::to_le_bytes).as_flattened());
         }
     }
 
-    /// Removes a horizon that is applied. It has no effect any more, so a failure is harmless.
+    /// Removes the horizon record once its entry has been applied. The record has no effect by
+    /// then, so a failure is harmless.
     pub(super) fn remove_passed_horizon(&self, shard: ShardId) {
         let is_passed = || self.horizon(shard).is_some_and(|it| self.has_applied(shard, it));
-        // Locked, so that no chunk brings a later one meanwhile.
+        // Check again under the lock, because a snapshot chunk could concurrently store a later
+        // horizon.
         if is_passed()
             && let Some(_incoming) = self.incoming.try_lock()
             && is_passed()

@@ -1,4 +1,4 @@
-//! The log of one shard, on the engine.
+//! Implements the Raft log of one shard on top of the engine.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ pub(super) struct EngineLog {
 }
 
 impl EntryLog for EngineLog {
-    /// Empty once the replica is removed.
+    /// Returns the state of the log, or an empty state if the replica has been removed.
     fn state(&self) -> ReplicatedState {
         self.log.state().unwrap_or_default()
     }
@@ -41,7 +41,8 @@ impl EntryLog for EngineLog {
         self.log.truncate_after(last.map(|id| id.index))
     }
 
-    /// A purged entry is known to be committed, so it is applied first.
+    /// Purges the entries up to `up_to`. They are known to be committed, so any that are still
+    /// pending are applied first.
     fn purge(&self, up_to: EntryId) -> Result<()> {
         self.apply(up_to.index)?;
         let state = self.log.state()?;
@@ -98,11 +99,12 @@ impl EntryLog for EngineLog {
     }
 
     fn forget(&self) -> Result<()> {
-        // Prevents that a snapshot writes a chunk after the removal.
+        // Hold the lock so that a snapshot cannot write a chunk after the replica is removed.
         let _incoming = self.store.incoming();
         self.log.forget()?;
         if let Some(splits) = &self.store.splits {
-            // The next replica may receive a snapshot from before these splits.
+            // Forget the reported splits, because a future replica may receive a snapshot that
+            // predates them.
             let mut notified = splits.notified.lock();
             notified.remove(&self.log.shard());
         }

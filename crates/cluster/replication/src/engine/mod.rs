@@ -1,5 +1,5 @@
-//! The engine's store as the store of a node: one log for all groups, one index for the keys of all
-//! shards.
+//! Implements a node's storage on top of the engine. All Raft groups share one log, and the keys of
+//! all shards share one index.
 //!
 //! ```text
 //!  group of shard 1 ─▶ EngineLog ─┐
@@ -12,8 +12,8 @@
 //! | `mod.rs` | [`EngineStore`]: replicas, splits, scans |
 //! | `log.rs` | the log of one shard |
 //! | `snapshot.rs` | reading and installing snapshots |
-//! | `bookmark.rs` | how far a new replica has received its snapshot |
-//! | `horizon.rs` | whether a snapshot has left records that are newer than the log |
+//! | `bookmark.rs` | persisted progress of a new replica's first snapshot |
+//! | `horizon.rs` | tracks whether a snapshot has left records that are newer than the log |
 //! | `forced.rs` | makes a replica the only member of its group |
 //! | `removal.rs` | removing the keys of a replica |
 
@@ -47,16 +47,17 @@ use crate::runtime::Moment;
 use crate::split;
 use crate::store::NodeStore;
 
-/// Returns the shard of a key.
+/// A function that maps a key to the shard that owns it.
 pub type Owner = Arc<dyn Fn(&[u8]) -> ShardId + Send + Sync>;
 
-/// Returns the sections with the keys that a shard has after the given shards were split off it.
+/// A function that returns the index sections that contain a shard's keys, given the shards that
+/// have been split off from it.
 pub type Sections = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Vec<Range<u16>> + Send + Sync>;
 
-/// Bytes of the log that one step of a scan reads.
+/// Number of log bytes read by each step of a scan.
 const SCANNED_AT_ONCE: u64 = 1 << 20;
 
-/// Called when corruption is found.
+/// A callback that is invoked when corruption is detected.
 pub type Alarm = Arc<dyn Fn() + Send + Sync>;
 
 /// Called after each sync with its duration and result.
@@ -66,7 +67,7 @@ pub type SyncObserver = Arc<dyn Fn(Duration, &Result<()>) + Send + Sync>;
 struct Splits {
     listener: split::Listener,
     extent: split::Extent,
-    /// For each shard here, the splits that the listener was notified of.
+    /// For each local shard, the splits that have already been reported to the listener.
     notified: Arc<Mutex<BTreeMap<ShardId, BTreeSet<ShardId>>>>,
 }
 
@@ -74,19 +75,20 @@ struct Splits {
 pub struct EngineStore {
     store: KvStore,
     owner: Owner,
-    /// `None`: scans read the whole log.
+    /// Maps a shard to its index sections. If `None`, scans read the entire log.
     sections: Option<Sections>,
     alarm: Option<Alarm>,
     observer: Option<SyncObserver>,
     /// The last synced sequence number.
     synced: Arc<AtomicU64>,
-    /// `None` without splits.
+    /// State for tracking shard splits, or `None` if splitting is not enabled.
     splits: Option<Splits>,
-    /// Shards without keys, until a snapshot or an entry adds one.
+    /// Shards that are known to contain no keys. A shard leaves the set when a snapshot or an entry
+    /// adds a key.
     empty: Arc<Mutex<BTreeSet<ShardId>>>,
-    /// The number of snapshots being received, by shard. There can be two: one for a removed
-    /// replica may end after the next one has begun. Locked while a chunk is written and while a
-    /// replica is removed.
+    /// The number of snapshots being received for each shard. There can be two, because the
+    /// transfer for a removed replica may finish after the next one has started. The lock is held
+    /// while writing a chunk and while removing a replica.
     incoming: Arc<Mutex<BTreeMap<ShardId, usize>>>,
 }
 
@@ -97,7 +99,7 @@ impl fmt::Debug for EngineStore {
 }
 
 impl EngineStore {
-    /// `owner` returns the shard of each key.
+    /// Wraps `store` for use by Raft groups. `owner` maps each key to its shard.
     pub fn new(store: KvStore, owner: Owner) -> EngineStore {
         EngineStore {
             store,
@@ -121,8 +123,8 @@ impl EngineStore {
         self
     }
 
-    /// Calls `alarm` when a snapshot, its installation or a removal finds corruption, and for the
-    /// first entry that cannot be applied.
+    /// Sets a callback that is invoked when reading a snapshot, installing one or removing a
+    /// replica detects corruption. It is also invoked for the first entry that cannot be applied.
     #[must_use]
     pub fn with_alarm(mut self, alarm: Alarm) -> EngineStore {
         self.alarm = Some(alarm);
@@ -136,13 +138,15 @@ impl EngineStore {
         self
     }
 
-    /// Creates the replicas of shards that are split off. Calls `listener` for all earlier splits
-    /// now, and for each new one that a replica here applies or receives in a snapshot. The
-    /// listener returns before the split counts as applied. `extent` returns the keys of a shard
-    /// before and after a split.
+    /// Enables shard splits, so that the store creates replicas for shards that are split off.
+    ///
+    /// `listener` is called immediately for all existing splits, and later for each split that a
+    /// local replica applies or receives in a snapshot. A split does not count as applied until the
+    /// listener has returned. `extent` determines which keys belong to a shard before and after a
+    /// split.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     pub fn with_splits(
         mut self,
         listener: split::Listener,
@@ -155,15 +159,16 @@ impl EngineStore {
         Ok(self)
     }
 
-    /// The splits of a shard that the listener was notified of.
+    /// Returns the splits of `shard` that have been reported to the listener.
     pub fn known_splits(&self, shard: ShardId) -> BTreeSet<ShardId> {
         let notified = self.splits.as_ref().map(|splits| &splits.notified);
         let notified = notified.map(|notified| notified.lock());
         notified.and_then(|notified| notified.get(&shard).cloned()).unwrap_or_default()
     }
 
-    /// Corrupt records are skipped: their splits were notified before, or will be after the repair,
-    /// as each new leader checks again.
+    /// Reports any new splits of `shard` to the listener. Corrupt records are skipped, because
+    /// their splits were either reported earlier or will be after the repair, since every new
+    /// leader checks again.
     fn check_for_splits(&self, shard: ShardId) -> Result<()> {
         let Some(splits) = &self.splits else { return Ok(()) };
         let mut notified = splits.notified.lock();
@@ -190,15 +195,16 @@ impl EngineStore {
         self.empty().retain(|shard| !into.contains(shard));
         (splits.listener)(&into);
         notified.insert(shard, into.clone());
-        // The end of a new replica depends on earlier splits. Without them it would seem to have
-        // more keys.
+        // Also report the splits of each new replica. They determine where its key range ends, so
+        // without them it would appear to own too many keys.
         let is_here = |shard: &ShardId| self.store.existing_replica(*shard).is_some();
         into.into_iter()
             .filter(is_here)
             .try_for_each(|new| self.notify_splits(new, splits, notified))
     }
 
-    /// Shards of removed replicas whose keys may not all be removed yet.
+    /// Returns the shards whose replicas have been removed but whose keys may not all have been
+    /// deleted yet.
     pub fn left_behind(&self) -> Vec<ShardId> {
         self.store.left_behind()
     }
@@ -211,8 +217,9 @@ impl EngineStore {
         self.empty.lock()
     }
 
-    /// The keys of `shard` after `split_off` were split off it. Later splits that this node knows
-    /// of do not count: these keys still belong to the shard here.
+    /// Returns a predicate for the keys that remain in `shard` once the shards in `split_off` are
+    /// split off. Later splits known to this node are ignored, because locally their keys still
+    /// belong to `shard`.
     fn keys_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> split::Keys {
         if let Some(splits) = &self.splits {
             return (splits.extent)(shard, split_off);
@@ -221,7 +228,7 @@ impl EngineStore {
         Arc::new(move |key| owner(key) == shard)
     }
 
-    /// The sections of these [keys](EngineStore::keys_of).
+    /// Returns the index sections that contain the shard's [keys](EngineStore::keys_of).
     fn sections_of(
         &self,
         shard: ShardId,
@@ -230,7 +237,7 @@ impl EngineStore {
         self.sections.as_ref().map(|sections| sections(shard, split_off))
     }
 
-    /// The log of a shard that has a replica here.
+    /// Returns the log of the local replica of `shard`.
     fn replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
         self.store.existing_replica(shard).ok_or(Error::NoReplica { shard })
     }
@@ -239,19 +246,20 @@ impl EngineStore {
         self.incoming.lock()
     }
 
-    /// The last sequence number that was synced for the groups; 0 if none. It survives any crash.
+    /// Returns the last sequence number synced on behalf of the Raft groups, or 0 if there is none.
+    /// Writes up to this number survive any crash.
     pub fn synced(&self) -> Sequence {
         Sequence(self.synced.load(Ordering::Acquire))
     }
 
-    /// The sequence number of the newest write.
+    /// Returns the sequence number of the most recent write.
     fn newest(&self) -> Result<Sequence> {
-        // An empty batch writes nothing, and returns the number.
+        // Writing an empty batch stores nothing but returns the current sequence number.
         self.store.write_unsynced(&WriteBatch::new())
     }
 
-    /// Begins a scan of the logs that may contain keys of `shard`: those of all shards before it,
-    /// as it may have been split off any of them.
+    /// Starts a scan of the logs that may contain keys of `shard`. These include the logs of all
+    /// preceding shards, because it may have been split off from any of them.
     fn begin_shard_scan(
         &self,
         shard: ShardId,
@@ -335,7 +343,7 @@ impl NodeStore for EngineStore {
 
     fn sync(&self) -> Result<()> {
         let begun = Moment::now();
-        // The sync covers all writes up to here.
+        // Read the sequence number first, so that the sync is guaranteed to cover it.
         let newest = self.newest();
         let synced = self.store.sync();
         if let (Ok(newest), Ok(())) = (newest, &synced) {

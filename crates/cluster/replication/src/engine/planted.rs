@@ -1,4 +1,4 @@
-//! Bugs that tests enable, to prove that the simulation finds them.
+//! Deliberate bugs that tests can enable to verify that the simulation detects them.
 
 use aryavarth::planted::{Planted, is_planted};
 use aryavarth::{EntryId, ReplicatedState, WriteBatch};
@@ -19,12 +19,13 @@ pub(super) fn are_split_keys_not_copied() -> bool {
     is_planted(Planted::SplitKeysNotCopied)
 }
 
-/// With the bug enabled: whether an entry is purged that was not applied.
+/// Returns whether the `PurgeTooEarly` bug is enabled and `up_to` has not been applied.
 pub(super) fn is_not_applied(up_to: EntryId, state: &ReplicatedState) -> bool {
     is_planted(Planted::PurgeTooEarly) && state.applied < Some(up_to)
 }
 
-/// With the bug enabled: the last entry, even if it was not applied.
+/// Returns the entry up to which to purge. If the `PurgeTooEarly` bug is enabled, this is the last
+/// entry, even if it has not been applied.
 pub(super) fn purged_up_to(up_to: EntryId, state: &ReplicatedState) -> EntryId {
     let last = state.last.filter(|_| is_planted(Planted::PurgeTooEarly));
     last.unwrap_or(up_to)

@@ -1,7 +1,8 @@
-//! Removes the keys of a shard: after its replica was removed, or the old ones after a snapshot.
+//! Deletes the keys of a shard whose replica has been removed, and the stale keys that remain after
+//! a snapshot is installed.
 //!
 //! Another replica on this node may own some of these keys, for example after a split that the
-//! removed replica never applied. A key is removed only if no other replica owns it.
+//! removed replica never applied. A key is deleted only if no other replica owns it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +21,10 @@ use crate::split;
 /// The keys of other replicas on this node.
 #[derive(Default)]
 struct OtherReplicas {
-    /// Complete replicas.
+    /// The keys of the replicas that are fully initialized.
     whole: Vec<split::Keys>,
     whole_sections: Vec<Range<u16>>,
-    /// Replicas that are still receiving a snapshot.
+    /// The keys of the replicas that are still receiving their first snapshot.
     coming_in: Vec<split::Keys>,
 }
 
@@ -31,25 +32,29 @@ struct OtherReplicas {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leftover {
     Nothing,
-    /// Keys that a snapshot in progress may own. This can be decided when the snapshot is complete.
+    /// Some keys were kept because an in-progress snapshot may own them. Their ownership is known
+    /// once the snapshot completes.
     Something,
 }
 
 impl EngineStore {
-    /// Removes all keys of `shard`, which has no replica here. Not synced. Blocks for long. Keys
-    /// that a snapshot in progress may own stay, and the shard remains in
+    /// Removes all keys of `shard`, which has no local replica. This can block for a long time, and
+    /// the deletions are not synced.
+    ///
+    /// Keys that an in-progress snapshot may own are kept, in which case the shard remains in
     /// [`left_behind`](EngineStore::left_behind).
     ///
     /// # Errors
-    /// If the store accepts no writes, or cannot be read. Retry after [`Error::Corrupt`]: corrupt
-    /// records of the shard are removed by then, if their keys are readable.
+    /// Fails if the store cannot be read or is not accepting writes. After [`Error::Corrupt`], the
+    /// call should be retried, because the shard's corrupt records have then been removed, provided
+    /// that their keys are readable.
     pub fn clear(&self, shard: ShardId) -> Result<()> {
         if self.store.existing_replica(shard).is_some() {
-            // A split has created a new replica meanwhile, which owns the keys.
+            // A concurrent split has created a new replica, which now owns the keys.
             return Ok(());
         }
-        // The removed replica may not have applied its last splits. Keys that no other replica owns
-        // are removed, too.
+        // Ignore splits, because the removed replica may not have applied its latest ones. Keys of
+        // split-off shards are then removed too, unless another replica owns them.
         let keys = self.keys_of(shard, &BTreeSet::new());
         if self.remove(shard, &BTreeSet::new(), &keys, self.newest()?)? == Leftover::Something {
             self.empty().remove(&shard);
@@ -59,7 +64,7 @@ impl EngineStore {
         self.store.note_cleared(shard)
     }
 
-    /// The keys of all replicas here except that of `shard`.
+    /// Returns the keys owned by all local replicas other than that of `shard`.
     fn keys_of_others(
         &self,
         shard: ShardId,
@@ -68,8 +73,8 @@ impl EngineStore {
         let mut others = OtherReplicas::default();
         // Without splits the shard of a key never changes, so no check is needed.
         let Some(Splits { notified, .. }) = &self.splits else { return others };
-        // Locked, so that no split happens meanwhile: each key belongs to the old or to the new
-        // replica.
+        // Hold the lock to exclude concurrent splits, so that every key is attributed to either the
+        // old or the new replica.
         let notified = notified.lock();
         for other in self.store.replicated_shards().into_iter().filter(|other| *other != shard) {
             let log = self.store.existing_replica(other);
@@ -88,7 +93,7 @@ impl EngineStore {
         others
     }
 
-    /// The sections of a shard that no other complete replica here owns.
+    /// Returns the sections of a shard that no other fully initialized local replica owns.
     fn unowned_sections(
         &self,
         shard: ShardId,
@@ -104,7 +109,8 @@ impl EngineStore {
         Some(sections)
     }
 
-    /// Removes the `keys` that no other replica here owns and that are not newer than `newest`.
+    /// Removes the `keys` that are no newer than `newest` and are not owned by another local
+    /// replica.
     pub(super) fn remove(
         &self,
         shard: ShardId,
@@ -119,7 +125,8 @@ impl EngineStore {
         removed
     }
 
-    /// A replica that installs a snapshot takes no entries until its old keys are removed.
+    /// Returns the priority of removing a shard's keys. It is critical during snapshot
+    /// installation, because the replica accepts no entries until its old keys are gone.
     fn urgency_of_removal(&self, shard: ShardId) -> Urgency {
         self.store.existing_replica(shard).map_or(Urgency::Routine, |_| Urgency::Critical)
     }
@@ -130,7 +137,8 @@ impl EngineStore {
         coming_in: &BTreeMap<ShardId, usize>,
     ) -> Result<()> {
         if self.splits.is_some() {
-            // No replica owns the keys of an interrupted snapshot, so they may be among these.
+            // Invalidate the bookmarks of interrupted snapshots. No replica owns their keys, so
+            // this batch may delete some of them.
             let shards = self.store.replicated_shards().into_iter();
             Bookmark::remove(&self.store, shards.filter(|shard| !coming_in.contains_key(shard)))?;
         }
@@ -151,7 +159,8 @@ impl EngineStore {
         let left = Cell::new(Leftover::Nothing);
         let mut known = None;
         loop {
-            // Locked, so that no snapshot writes a key between the check and its removal.
+            // Hold the lock so that a snapshot cannot write a key between the ownership check and
+            // the key's removal.
             let coming_in = self.incoming();
             if known.as_ref().is_none_or(|(then, _)| *then != *coming_in) {
                 known = Some((coming_in.clone(), self.keys_of_others(shard, &coming_in)));
@@ -183,8 +192,8 @@ impl EngineStore {
         }
     }
 
-    /// Removes the `keys` that no other replica owns and that have corrupt records. New ones too,
-    /// as their versions are unknown.
+    /// Removes the `keys` that have corrupt records and are not owned by another replica. This
+    /// includes recently written keys, because the version of a corrupt record is unknown.
     fn remove_corrupt(&self, shard: ShardId, keys: &split::Keys) -> Result<()> {
         let mut scrub = self.store.begin_scrub()?;
         let mut throttle = Throttle::begin();

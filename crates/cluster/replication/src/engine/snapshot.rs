@@ -1,8 +1,8 @@
-//! Reading and installing snapshots.
+//! Reads and installs shard snapshots.
 //!
-//! An installed snapshot replaces the records of a shard. Its chunks are written over the existing
-//! records. At the end, all records older than the first chunk are removed. The version of a record
-//! shows its age, even after compaction.
+//! Installing a snapshot replaces all records of a shard. The chunks are written over the existing
+//! records, and at the end every record older than the first chunk is removed. A record's age is
+//! determined by its version, which compaction preserves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,14 +20,15 @@ use crate::entry_log::{EntryId, ShardId};
 use crate::split;
 use crate::store::{Chunks, NodeStore, ShardData, ShardInstall};
 
-/// Approximate size of a chunk.
+/// Approximate size of a snapshot chunk, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Maximum bytes of the log that are read for one chunk. It may be empty then, so that the receiver
-/// does not time out.
+/// Maximum number of log bytes scanned for one chunk. At this limit, the chunk is sent even if it
+/// is empty, so that the receiver does not time out.
 const SCANNED_FOR_CHUNK: u64 = 32 << 20;
 
 fn chunk_bytes() -> u64 {
-    // Simulated shards are small, and their snapshots must break in the middle, too.
+    // Simulated shards are small, so use tiny chunks to let their snapshots be interrupted midway
+    // too.
     #[cfg(feature = "simulation")]
     if crate::simulation::Host::current().is_some() {
         return 2 << 10;
@@ -47,8 +48,8 @@ impl ShardData for EngineStore {
         let split_off = self.split_off(shard)?;
         let keys = self.keys_of(shard, &split_off);
         let sections = self.sections_of(shard, &split_off);
-        // Records written after this call reach the follower as entries. The scan would find them
-        // again whenever compaction moves them.
+        // Exclude records written after this call, which reach the follower as log entries.
+        // Otherwise, the scan would find them again each time compaction moved them.
         let older_than = self.store.last_version().next();
         let scan = Some(self.begin_shard_scan(shard, sections, older_than)?);
         Ok(Box::new(Export { from: self.clone(), shard, keys, scan }))
@@ -56,8 +57,8 @@ impl ShardData for EngineStore {
 
     fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>> {
         let state = self.replica(shard)?.state()?;
-        // The first snapshot of a new replica finds no records. A second one finds those of the
-        // first.
+        // A new replica has no old records to remove after its first snapshot, but a second attempt
+        // must clean up those of the first.
         let is_new = self.empty().remove(&shard) && state.applied.is_none();
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
@@ -71,7 +72,7 @@ struct Export {
     from: EngineStore,
     shard: ShardId,
     keys: split::Keys,
-    /// `None` at the end.
+    /// The scan in progress, or `None` once it has finished.
     scan: Option<ShardScan>,
 }
 
@@ -105,7 +106,8 @@ impl Iterator for Export {
         if self.scan.is_none() {
             chunk = planted::without_tail(chunk);
         }
-        // The engine marks an entry as committed before it changes any key.
+        // The commit position covers every change in this chunk, because the engine marks an entry
+        // as committed before it modifies any key.
         let state = self.from.replica(self.shard).and_then(|log| log.state());
         Some(state.map(|state| {
             self.from.add_horizon(self.shard, state.committed, &mut chunk);
@@ -117,7 +119,8 @@ impl Iterator for Export {
 struct Install {
     into: EngineStore,
     shard: ShardId,
-    /// Identifies the replica: a removed and recreated one has another pledge.
+    /// Identifies the target replica, because a replica that is removed and recreated has a
+    /// different pledge.
     pledge: Option<Pledge>,
     progress: Bookmark,
     /// Whether the progress is stored after each chunk.
@@ -125,8 +128,8 @@ struct Install {
 }
 
 impl Install {
-    /// Runs `work` on the replica that the snapshot is for, unless it was removed or replaced
-    /// meanwhile.
+    /// Runs `work` on the snapshot's target replica. Fails if that replica has since been removed
+    /// or replaced.
     fn on_replica<T>(&self, work: impl FnOnce(&ReplicatedLog) -> Result<T>) -> Result<T> {
         let _incoming = self.into.incoming();
         let log = self.into.replica(self.shard)?;
@@ -208,8 +211,8 @@ impl ShardInstall for Install {
             let key = split::split_key(shard);
             let keys: split::Keys = Arc::new(move |other| keys(other) && other != key);
             self.into.remove(shard, &split_off, &keys, before)?;
-            // Keys of these shards may remain from before a split that this replica will never
-            // apply.
+            // Schedule cleanup for the newly learned split-off shards. Their keys may remain from
+            // before a split that this replica will never apply.
             let known = self.into.split_off(shard)?;
             writes.left_behind = split_off.difference(&known).copied().collect();
             self.into.empty().retain(|shard| !writes.left_behind.contains(shard));

@@ -1,4 +1,4 @@
-//! Snapshots of a shard in a store with other shards.
+//! Tests for snapshots of a shard that shares its store with other shards.
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{EntryIndex, Options, Payload, Term};
@@ -54,8 +54,8 @@ fn a_snapshot_replaces_all_older_records_of_the_shard() {
     assert_eq!(keys(&store), ["d", "other"]);
 }
 
-/// A replica can be removed while the installation of a snapshot removes old records, which may
-/// take long.
+/// Snapshot installation can spend a long time deleting old records, and the replica may be removed
+/// during that time.
 #[test]
 fn a_snapshot_for_a_removed_replica_writes_nothing() {
     for is_made_again in [false, true] {
@@ -80,7 +80,8 @@ fn a_snapshot_for_a_removed_replica_writes_nothing() {
     }
 }
 
-/// The receiver of a small shard in a large store would time out otherwise.
+/// Without empty chunks, the receiver would time out while a large store is scanned for a small
+/// shard.
 #[test]
 fn empty_chunks_are_sent_while_no_record_is_found() {
     let store = open();
@@ -108,7 +109,8 @@ fn a_snapshot_omits_later_records_that_compaction_has_moved() {
         store.set("replaced", [7; 500]).unwrap();
     }
     assert!(store.compact().unwrap().segments > 0);
-    // Only now, as a new replica would keep these segments from compaction.
+    // Create the replica only now, because a new replica would have prevented these segments from
+    // being compacted.
     data.log(SHARD).unwrap();
     assert_eq!(chunks.map(|chunk| chunk.unwrap().len()).sum::<usize>(), 1);
 }
@@ -131,7 +133,8 @@ fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
     assert_eq!(keys(&store), ["sent"]);
 }
 
-/// A store of shards that can be split. A key begins with the digit of the last shard that can own it.
+/// Returns a store whose shards can be split. The first digit of a key is the highest shard that
+/// can own it.
 fn divisible(store: &KvStore) -> EngineStore {
     fn section(key: &[u8]) -> u16 {
         split::shard_of(key).map_or_else(|| (key[0] - b'0').into(), |shard| 10 + shard.0)
@@ -188,9 +191,9 @@ fn copying_and_removing_read_about_one_shard() {
         let voters = [(crate::NodeId(1), String::new())];
         commit(index, &split::effects(&store, SHARD, ShardId(into), &voters).unwrap());
     }
-    // Each chunk also has the horizon.
+    // Subtract the horizon record that every chunk contains.
     let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
-    // Indexes the log, as the maintenance thread would have.
+    // A first export indexes the log, which the maintenance thread would normally have done.
     export(SHARD);
     let before = disk.bytes_read();
     let size = 100 * 4000;
@@ -201,7 +204,7 @@ fn copying_and_removing_read_about_one_shard() {
     let keys = store.len();
     data.clear(ShardId(2)).unwrap();
     assert_eq!(keys - store.len(), 102);
-    // Each removal reads its record once more.
+    // Allow about twice the shard's size, because each deletion reads its record a second time.
     assert!(disk.bytes_read() - before < size * 22 / 10, "{}", disk.bytes_read() - before);
 }
 

@@ -1,8 +1,8 @@
-//! The newest entries of a shard, in memory.
+//! An in-memory cache of a shard's most recent log entries.
 //!
-//! The leader reads an entry again right after it was appended, once for each follower. The cache
-//! shares its batch, so it costs little memory and saves decoding the log each time. Older entries
-//! are read from the log.
+//! Right after appending an entry, the leader reads it back once for each follower. The cache
+//! avoids decoding the log for each of these reads, and needs little extra memory because it shares
+//! the entry's write batch. Older entries are read from the log.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,18 +13,19 @@ use parking_lot::Mutex;
 use crate::entry_log::EntryIndex;
 use crate::raft::entry::{Entry, weight, work_of};
 
-/// Maximum bytes of keys and values for one shard.
+/// Maximum size of the keys and values cached for one shard, in bytes.
 const MAX_BYTES: u64 = 2 << 20;
-/// Maximum bytes of keys and values for all shards of a node.
+/// Maximum size of the keys and values cached for all shards of a node together, in bytes.
 const ALL_BYTES: u64 = 64 << 20;
 const MAX_ENTRIES: usize = 4096;
 
-/// Counts the caches of a node, by the references to its content.
+/// Divides a node's memory budget among its entry caches, which it counts with the reference count
+/// of the `Arc`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryCaches(Arc<()>);
 
 impl EntryCaches {
-    /// Maximum bytes for each cache.
+    /// Returns the number of bytes that each cache may currently use.
     fn share(&self) -> u64 {
         let caches = Arc::strong_count(&self.0) as u64 - 1;
         MAX_BYTES.min(ALL_BYTES / caches.max(1))
@@ -39,7 +40,7 @@ pub(crate) struct EntryCache {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Without gaps, oldest first.
+    /// Consecutive log entries, oldest first.
     entries: VecDeque<Entry>,
     bytes: u64,
 }
@@ -71,7 +72,8 @@ impl EntryCache {
         });
     }
 
-    /// The first entries of the range, up to about `max_bytes`. None if the cache lacks the first.
+    /// Returns entries from the start of `indexes`, up to about `max_bytes`. The result is empty if
+    /// the first entry is not cached.
     pub fn read(&self, indexes: Range<EntryIndex>, max_bytes: u64) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
@@ -82,7 +84,8 @@ impl EntryCache {
         self.with(|kept| kept.range(indexes).take_while(fits).cloned().collect())
     }
 
-    /// How long these entries take to apply, see [`work_of`]. `None` if the cache lacks the first.
+    /// Estimates the cost of applying these entries (see [`work_of`]). Returns `None` if the first
+    /// entry is not cached.
     pub fn work(&self, indexes: Range<EntryIndex>) -> Option<usize> {
         self.with(|kept| kept.range(indexes).map(work_of).reduce(usize::saturating_add))
     }
@@ -114,7 +117,8 @@ impl Kept {
         self.entries.back().map(|entry| entry.id.index.next())
     }
 
-    /// The entries in this range, if its first one is here.
+    /// Iterates over the cached entries in `indexes`. Yields nothing if the first entry is not
+    /// cached.
     fn range(&self, indexes: Range<EntryIndex>) -> impl Iterator<Item = &Entry> {
         let first = self.entries.front().map(|entry| entry.id.index.0);
         let skipped = first.and_then(|first| indexes.start.0.checked_sub(first));

@@ -1,4 +1,4 @@
-//! What a shard's group needs from its log: the engine's replicated log, as a trait.
+//! The trait through which a shard's Raft group accesses the engine's replicated log.
 //!
 //! ```text
 //!            purged          applied    committed      last
@@ -6,8 +6,8 @@
 //!  ids are (term, index); indexes have no gaps; the first is 0
 //! ```
 //!
-//! Appended entries are readable at once, and durable once [`EntryLog::sync`] has returned. One
-//! sync covers all shards of a node.
+//! Appended entries are readable immediately, and are durable once [`EntryLog::sync`] has returned.
+//! A single sync covers all shards on the node.
 
 use std::ops::Range;
 
@@ -17,94 +17,97 @@ pub use aryavarth::{
 };
 use aryavarth::{Result, WriteBatch};
 
-/// The log of one shard. A cheap handle; all methods are thread-safe.
+/// A cheap, thread-safe handle to the Raft log of one shard.
 pub trait EntryLog: Send + Sync + 'static {
     fn state(&self) -> ReplicatedState;
 
-    /// Appends entries. Durable after [`sync`](EntryLog::sync).
+    /// Appends entries, which become durable on the next [`sync`](EntryLog::sync).
     ///
     /// # Errors
-    /// If they do not follow the last entry, or the store is fenced or full.
+    /// Fails if the entries do not directly follow the last one, or if the store is fenced or full.
     fn append(&self, entries: &[NewEntry<'_>]) -> Result<()>;
 
-    /// Saves a vote of at most 64 bytes, and with it the commit position. Durable after
+    /// Saves an encoded vote of at most 64 bytes together with the commit position. Both become
+    /// durable on the next [`sync`](EntryLog::sync).
+    ///
+    /// # Errors
+    /// Fails if the store is fenced or full.
+    fn save_vote(&self, vote: &[u8]) -> Result<()>;
+
+    /// Records that all entries up to `id` are committed. This does not trigger a sync.
+    ///
+    /// # Errors
+    /// Fails if the store is fenced or full.
+    fn save_committed(&self, id: EntryId) -> Result<()>;
+
+    /// Removes all entries after `last`. The truncation becomes durable on the next
     /// [`sync`](EntryLog::sync).
     ///
     /// # Errors
-    /// If the store is fenced or full.
-    fn save_vote(&self, vote: &[u8]) -> Result<()>;
-
-    /// Records that all entries up to `id` are committed. Not synced by itself.
-    ///
-    /// # Errors
-    /// If the store is fenced or full.
-    fn save_committed(&self, id: EntryId) -> Result<()>;
-
-    /// Removes all entries after `last`. Durable after [`sync`](EntryLog::sync).
-    ///
-    /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()>;
 
-    /// Removes all entries up to `up_to`, which must be committed.
+    /// Removes all entries up to and including `up_to`, which must be committed.
     ///
     /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     fn purge(&self, up_to: EntryId) -> Result<()>;
 
-    /// The id of the entry at `index`, if it exists and is not purged.
+    /// Returns the id of the entry at `index`, if it exists and has not been purged.
     fn id_at(&self, index: EntryIndex) -> Option<EntryId>;
 
-    /// Entries in this range, in order, up to about `max_bytes`, at least one.
+    /// Reads the entries in `indexes` in order, stopping after about `max_bytes` but returning at
+    /// least one.
     ///
     /// # Errors
-    /// If an entry is corrupt.
+    /// Fails if an entry is corrupt.
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<LoggedEntry>>;
 
-    /// Applies all entries up to `up_to` to the index. The caller guarantees that they are
+    /// Applies all entries up to `up_to` to the index. The caller must ensure that they are
     /// committed.
     ///
     /// # Errors
-    /// If an entry is corrupt.
+    /// Fails if an entry is corrupt.
     fn apply(&self, up_to: EntryIndex) -> Result<()>;
 
-    /// Checks whether these effects can be applied.
+    /// Checks whether the writes in `effects` can be applied.
     ///
     /// # Errors
-    /// The corruption that hides the current value of a key.
+    /// Fails if corruption hides the current value of one of the keys.
     fn check(&self, effects: &WriteBatch) -> Result<()>;
 
-    /// Checks that the indexes of the store have room for the new keys of these effects. Searches
-    /// for the keys only if there is little room.
+    /// Checks that the store's indexes have room for the keys that `effects` would add. The keys
+    /// are only looked up when space is low.
     ///
     /// # Errors
-    /// The index that is full.
+    /// Returns an error that identifies the full index.
     fn check_room(&self, effects: &WriteBatch) -> Result<()>;
 
-    /// Whether corrupt places in the store may contain the current values of keys. Then an entry
-    /// may fail to apply on this node only, until the keys are identified.
+    /// Returns whether corrupt regions of the store may contain the current values of unknown keys.
+    /// Until those keys are identified, an entry may fail to apply on this node alone.
     fn hides_keys(&self) -> bool;
 
-    /// Whether the store is larger than its memory, so that applying an entry may wait for the disk.
+    /// Returns whether the store is larger than its memory budget, in which case applying an entry
+    /// may block on the disk.
     fn exceeds_memory(&self) -> bool;
 
-    /// After a snapshot was written: empties the log, with `base` as the last applied and purged
-    /// entry.
+    /// Clears the log after a snapshot has been written, making `base` the last applied and last
+    /// purged entry.
     ///
     /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()>;
 
-    /// Deletes the log of a removed replica. Its vote and last entry are kept for the next replica,
-    /// see [`Pledge`].
+    /// Deletes the log of a removed replica. Its vote and last entry id are retained for any future
+    /// replica of the shard (see [`Pledge`]).
     ///
     /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     fn forget(&self) -> Result<()>;
 
-    /// Makes all earlier writes of all shards durable.
+    /// Makes all previous writes of all shards durable.
     ///
     /// # Errors
-    /// If it fails; the store is fenced then.
+    /// Fails if the disk cannot be synced, which also fences the store.
     fn sync(&self) -> Result<()>;
 }

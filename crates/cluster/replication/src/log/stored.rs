@@ -1,4 +1,5 @@
-//! Reads what a group needs to start: its vote, the terms of its entries, and its configurations.
+//! Loads the state that a Raft group needs at startup: its vote, the terms of its entries, and its
+//! configurations.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -12,13 +13,14 @@ use crate::raft::backlog::BacklogMeter;
 use crate::raft::{membership, vote};
 use crate::runtime::Moment;
 
-/// Approximate bytes of entries that are read at once.
+/// Approximate number of bytes of entries to read in one batch.
 const READ_AT_ONCE: u64 = 4 << 20;
 
-/// Also returns the entries that are not applied yet.
+/// Reads a group's persisted Raft state, along with the backlog of entries that have not been
+/// applied yet.
 ///
 /// # Errors
-/// [`Error::Fenced`] if the log cannot be read or understood.
+/// Returns [`Error::Fenced`] if the log cannot be read or decoded.
 pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<(Stored, BacklogMeter)> {
     let state = entries.state();
     let (vote, leader_lease) = match state.vote {
@@ -36,7 +38,8 @@ pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<(Stored, BacklogMete
     while after(log.last()) < end {
         log.extend_to(last_of_term(entries, after(log.last()), end)?);
     }
-    // The store knows only the configurations that are applied.
+    // Scan the unapplied entries for configurations, because the store only tracks those that have
+    // been applied.
     let mut backlog = BacklogMeter::default();
     let mut next = after(state.applied);
     while next < end {
@@ -61,7 +64,8 @@ fn after(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.0 + 1)
 }
 
-/// The last entry before `end` with the term of the entry at `start`, by binary search.
+/// Uses binary search to find the last entry before `end` that has the same term as the entry at
+/// `start`.
 fn last_of_term(entries: &dyn EntryLog, start: u64, mut end: u64) -> Result<EntryId> {
     let id_at = |index| entries.id_at(EntryIndex(index)).ok_or_else(|| missing(index));
     let mut last = id_at(start)?;

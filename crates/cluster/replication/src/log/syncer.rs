@@ -1,4 +1,7 @@
-//! One thread that syncs the log for all shards of a node (group commit).
+//! Group commit: a single thread syncs the log on behalf of all shards on a node.
+//!
+//! The thread takes all waiting requests, syncs once, and completes them in order. Requests that
+//! arrive during a sync are served by the next one.
 //!
 //! ```text
 //!  shard 1 ── append ──▶ waiting ┐
@@ -7,8 +10,8 @@
 //!                                       └── requests since then ─┘
 //! ```
 //!
-//! After a failed sync nothing is ever durable here again: all waiting and all later requests get
-//! that error. There is no retry, because the operating system may have dropped the dirty pages.
+//! A failed sync is permanent, and all waiting and future requests receive its error. The sync is
+//! not retried, because the operating system may have dropped the dirty pages.
 
 use std::fmt;
 use std::io;
@@ -26,18 +29,18 @@ use tokio::sync::oneshot;
 use crate::simulation::Host;
 use crate::watchdog::{Activity, Watchdog};
 
-/// Bytes per second of the slowest disk that does not count as stalled.
+/// The lowest disk throughput that is not considered a stall, in bytes per second.
 pub(crate) const SLOWEST_DISK: u64 = 4 << 20;
 
 type Completion = Box<dyn FnOnce(std::result::Result<(), &Error>) + Send>;
 
 enum Request {
     Sync(Completion),
-    /// Makes an idle thread prove that it still runs.
+    /// Wakes the idle sync thread so that the watchdog can see that it is still running.
     Ping,
 }
 
-/// What the thread reports to the watchdog.
+/// Reports the sync thread's progress to the watchdog.
 struct Reporter {
     watchdog: Arc<Watchdog>,
     rounds: AtomicU64,
@@ -57,7 +60,8 @@ impl Reporter {
             is_ping_queued: AtomicBool::new(false),
         });
         let weak = Arc::downgrade(&reporter);
-        // A round is only due while a ping waits. Otherwise this thread would be blamed for a stuck ticker.
+        // Only expect progress while a ping is queued. Otherwise, the sync thread would be blamed
+        // when the ticker that sends the pings is stuck.
         watchdog.watch(Activity::SyncThread, move || {
             let reporter = weak.upgrade()?;
             let is_due = reporter.is_ping_queued.load(Ordering::Relaxed);
@@ -66,7 +70,8 @@ impl Reporter {
         reporter
     }
 
-    /// Records the start of a sync, which may take longer the more bytes it has to write.
+    /// Records the start of a sync, and extends the watchdog's time limit according to the number
+    /// of bytes to flush.
     fn begin_sync(&self) -> OperationGuard<'_> {
         let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
         self.watchdog.allow_for_sync(bytes);
@@ -79,7 +84,7 @@ impl Reporter {
     }
 }
 
-/// Cheap to clone. The thread ends when the last clone is dropped.
+/// A cheaply cloneable handle to the sync thread. The thread exits when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Syncer(Arc<Shared>);
 
@@ -91,10 +96,10 @@ struct Shared {
 }
 
 impl Syncer {
-    /// Starts the thread.
+    /// Starts the sync thread.
     ///
     /// # Errors
-    /// If the thread cannot be created.
+    /// Fails if the thread cannot be spawned.
     pub fn start(
         watchdog: &Arc<Watchdog>,
         sync: impl Fn() -> Result<()> + Send + 'static,
@@ -142,7 +147,7 @@ impl Syncer {
         }
     }
 
-    /// Records that the next sync has this many more bytes to write.
+    /// Adds `bytes` to the amount of data that the next sync has to flush.
     pub fn note_appended(&self, bytes: u64) {
         self.0.reporter.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -152,19 +157,19 @@ impl Syncer {
         if !self.0.reporter.is_ping_queued.swap(true, Ordering::Relaxed)
             && let Some(waiting) = &*self.0.waiting.lock()
         {
-            // If the thread has ended, the watchdog reports that.
+            // Sending only fails if the sync thread has exited, which the watchdog reports.
             let _ = waiting.send(Request::Ping);
         }
     }
 
-    /// Waits until all earlier writes are durable.
+    /// Waits until all previous writes are durable.
     ///
     /// # Errors
-    /// If they never will be.
+    /// Fails if this or an earlier sync has failed, or if the sync thread has exited.
     pub async fn sync(&self) -> Result<()> {
         let (done, result) = oneshot::channel();
         self.after_sync(move |outcome| {
-            // The caller may be gone.
+            // Ignore send errors, because the caller may have stopped waiting.
             let _ = done.send(outcome.map_err(Error::clone));
         });
         result.await.unwrap_or(Err(Error::Closed))
@@ -186,11 +191,12 @@ impl Drop for Shared {
         let queue = self.waiting.get_mut().take();
         drop(queue);
         let thread = self.thread.get_mut().take();
-        // If a completion held the last clone, this is the thread itself.
+        // If a completion callback held the last handle, this code runs on the sync thread, which
+        // must not join itself.
         if let Some(thread) = thread
             && thread.thread().id() != std::thread::current().id()
         {
-            // A panic was reported already.
+            // If the thread panicked, the panic has already been reported.
             let _ = thread.join();
         }
     }
@@ -247,7 +253,7 @@ fn complete(group: &mut Vec<Completion>, failed: &OnceLock<Error>) {
     }
 }
 
-/// As [`serve`], in a simulation.
+/// The simulated counterpart of [`serve`], which runs as an async task instead of a thread.
 #[cfg(feature = "simulation")]
 async fn serve_simulated(
     host: Host,
@@ -297,7 +303,7 @@ mod tests {
             let syncs = Arc::clone(&syncs);
             Syncer::start(&watchdog(), move || {
                 syncs.fetch_add(1, Ordering::SeqCst);
-                // The first sync lasts until all requests are made.
+                // Block the first sync until all requests have been queued.
                 let _ = released.recv();
                 Ok(())
             })

@@ -1,12 +1,12 @@
-//! Protobuf messages with a checksum each.
+//! A gRPC codec that protects every protobuf message with a checksum.
 //!
 //! ```text
 //!  ┌ message, in Protocol Buffers ┐┌ CRC-32C of it, 4 bytes, little-endian ┐
 //! ```
 //!
-//! TCP's own checksum misses one of some ten thousand corrupt segments. A flipped bit in an entry
-//! is a wrong value; in a commit index or a request id it breaks Raft. A message with a wrong
-//! checksum breaks its stream, and the request is sent again.
+//! TCP's own checksum misses about one in tens of thousands of corrupt segments. A flipped bit in
+//! an entry would store a wrong value, and one in a commit index or request id would break Raft's
+//! guarantees. A checksum mismatch therefore closes the stream, and the request is sent again.
 
 use std::marker::PhantomData;
 
@@ -16,12 +16,13 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Maximum length of a message that is copied and checked in a fraction of a millisecond, in bytes.
+/// Messages up to this many bytes are processed inline, because they can be copied and checksummed
+/// in a fraction of a millisecond.
 const SHORT: usize = 1 << 20;
 /// Length of a checksum in bytes.
 const CHECKSUM: usize = 4;
 
-/// Sends `T` and receives `U`.
+/// A checksumming codec that encodes messages of type `T` and decodes messages of type `U`.
 #[derive(Debug)]
 pub(crate) struct Checked<T, U>(PhantomData<(T, U)>);
 
@@ -88,13 +89,13 @@ impl<U: Message + Default> Decoder for Opener<U> {
     }
 }
 
-/// Lets other threads serve the other tasks during `work` on a message of `length` bytes, if that is
-/// long.
+/// Runs `work` for a message of `length` bytes. If the message is large, other tasks are handed to
+/// other threads so that they are not blocked.
 fn unless_short<T>(length: usize, work: impl FnOnce() -> T) -> T {
     if length > SHORT { in_place(work) } else { work() }
 }
 
-/// Replaces the content of `to` by the message and its checksum.
+/// Replaces the contents of `to` with the encoded message followed by its checksum.
 fn seal<T: Message>(message: &T, to: &mut BytesMut) {
     to.clear();
     to.reserve(message.encoded_len() + CHECKSUM);

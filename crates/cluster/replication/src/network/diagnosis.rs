@@ -10,11 +10,11 @@ use crate::network::peers::causes;
 use crate::security::identity::Refusal;
 use crate::security::tls::TlsFailure;
 
-/// The header that marks the answers of a process that belongs to no cluster.
+/// The header that marks responses from a process that does not belong to any cluster yet.
 const NO_CLUSTER_HEADER: &str = "aryavarth-no-cluster";
 
-/// Returns the answer that a process without a cluster gives to the calls of nodes. It is not a
-/// [`Refusal`], because the process may become a node at any time, and callers should retry.
+/// Returns the status with which a process that has not joined a cluster responds to peers. This is
+/// not a [`Refusal`], because the process may become a node at any time and callers should retry.
 pub(crate) fn no_cluster_status() -> Status {
     let mut status = Status::unavailable("the process at this address belongs to no cluster yet");
     status.metadata_mut().insert(NO_CLUSTER_HEADER, MetadataValue::from_static("1"));
@@ -24,7 +24,8 @@ pub(crate) fn no_cluster_status() -> Status {
 /// Classifies the error of a call.
 pub(crate) fn cause_of_status(status: &Status) -> Cause {
     match Refusal::from_status(status) {
-        // The peer objects to the directory of the caller, which says nothing against its own.
+        // The peer rejects the caller's data directory, which does not indicate a problem with the
+        // peer itself.
         Some(Refusal::AnotherIncarnation) => return Cause::Unknown,
         Some(refusal) => return cause_of_refusal(refusal),
         None => {}

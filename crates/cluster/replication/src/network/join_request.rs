@@ -1,4 +1,5 @@
-//! The request of a process that is not a node yet: it asks a member to admit it to the cluster.
+//! The request with which a process that is not yet a node asks an existing member to admit it to
+//! the cluster.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub struct JoinRequest {
     pub incarnation: Incarnation,
     /// The cluster's secret.
     pub secret: Secret,
-    /// `None`: a random key.
+    /// The TLS configuration, or `None` to use a randomly generated key.
     pub tls: Option<Tls>,
     /// The local address of the connection.
     pub from: IpAddr,
@@ -29,11 +30,12 @@ pub struct JoinRequest {
     pub within: Timeout,
 }
 
-/// Sends `body` to the member at `address`. Returns its identity and its answer.
+/// Sends `body` to the member at `address`, and returns that member's identity and response.
 ///
 /// # Errors
-/// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`]; after the last one `body` may
-/// have arrived.
+/// Returns [`Error::Refused`] if either side rejects the other, [`Error::Unreachable`] if the
+/// member cannot be reached, and [`Error::Unanswered`] if no response arrives. In the last case,
+/// `body` may have been delivered.
 pub fn send_join_request<'a>(
     join_request: JoinRequest,
     address: &'a str,

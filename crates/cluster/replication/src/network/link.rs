@@ -1,4 +1,4 @@
-//! One stream to a peer, for the requests of all shards.
+//! Multiplexes the requests of all shards over a single stream to a peer.
 //!
 //! ```text
 //!  send ─▶ queue ──▶ writer: sends waiting requests together ──▶ ═══ stream ═══▶ the peer
@@ -6,11 +6,13 @@
 //!   └──── reader ◀───────┴─────────────────────────────────── answers ◀════════════╛
 //! ```
 //!
-//! Requests are sent in order; answers come in any order. When the stream breaks, all waiting
-//! requests fail, and the next request opens a new stream, after a delay if the last attempt
-//! failed. If requests wait and the peer is silent for too long, the stream and its connection are
-//! closed: after a corrupt frame header either can hang forever. Large requests get more time, for
-//! slow lines.
+//! Requests are sent in order, but responses may arrive in any order. If the stream breaks, all
+//! in-flight requests fail. The next request opens a new stream, subject to a delay if the previous
+//! attempt failed.
+//!
+//! If the peer is silent for too long while requests are in flight, both the stream and its
+//! connection are closed, because a corrupt frame header can make either one hang forever. The
+//! timeout grows with the size of the request to accommodate slow networks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,18 +32,18 @@ use crate::security::identity::Refusal;
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimRoute};
 
-/// Messages that wait for the transport.
+/// Maximum number of messages queued for the transport.
 const PARCELS: usize = 4;
 /// Maximum number of requests in one message.
 const TOGETHER: usize = 256;
 
-/// Interval in which the same refusal is logged once.
+/// Interval during which repeats of the same refusal are not logged.
 const QUIET: Duration = Duration::from_secs(60);
-/// Each MiB of a message adds one `silence` to its timeout. By default that permits lines
-/// of 200 kB per second.
+/// Each MiB of a message extends its timeout by one `silence` period. With default settings, this
+/// tolerates links as slow as 200 kB per second.
 const BYTES_PER_SILENCE: usize = 1 << 20;
 
-/// Why a request has no answer.
+/// The reason why a request received no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum Failure {
     /// The peer is unreachable. The request may have arrived.
@@ -51,8 +53,8 @@ enum Failure {
     Refused(#[from] Refusal),
 }
 
-/// Called with the answer, or with `None` if the request has failed. It must not block. It is never
-/// called if the node stops.
+/// A callback that receives the response, or `None` if the request failed. It must not block, and
+/// it is never called if the node stops first.
 pub(crate) type OnAnswer = Box<dyn FnOnce(Option<proto::Answer>) + Send>;
 
 pub(crate) struct QueuedRequest {
@@ -60,35 +62,36 @@ pub(crate) struct QueuedRequest {
     pub on_answer: OnAnswer,
 }
 
-/// Creates a client with its own connection; `None` if the node has stopped.
+/// A function that creates a client with its own connection, or returns `None` if the node has
+/// stopped.
 pub(crate) type Dial = Box<dyn Fn() -> Option<Client> + Send + Sync>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkTimeouts {
     /// Delay after a failed attempt to open a stream.
     pub retry_delay: Duration,
-    /// How long the peer may be silent while requests wait.
+    /// How long the peer may be silent while requests are in flight.
     pub silence: Duration,
 }
 
-/// A stream to a peer. Its task ends when the last clone is dropped.
+/// A handle to a request stream to a peer. The stream's task exits when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    /// Raft limits the entries in flight. Heartbeats wait here at most until the peer counts as
-    /// silent.
+    /// The outgoing requests. The queue needs no bound, because Raft limits the entries in flight
+    /// and heartbeats only accumulate until the silence timeout.
     queue: mpsc::UnboundedSender<QueuedRequest>,
 }
 
 impl Link {
-    /// A stream over the client from `dial`, which is called again if the connection hangs. It is
-    /// opened by the first request.
+    /// Creates a link whose stream is opened lazily by the first request. `dial` supplies the
+    /// client, and is called again if the connection hangs.
     pub fn start(dial: Dial, signer: Signer, timeouts: LinkTimeouts) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(serve(dial, signer, asked, timeouts));
         Link { queue }
     }
 
-    /// A stream over a simulated network.
+    /// Creates a link over a simulated network.
     #[cfg(feature = "simulation")]
     pub fn simulated(route: SimRoute, connection: Connection, timeout: Duration) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
@@ -97,17 +100,18 @@ impl Link {
     }
 
     pub fn send(&self, request: proto::Request, on_answer: OnAnswer) {
-        // It fails only if the node stops.
+        // Sending only fails if the node is shutting down.
         let _ = self.queue.send(QueuedRequest { request, on_answer });
     }
 }
 
-/// The requests without an answer.
+/// The requests that have been sent and are waiting for a response.
 #[derive(Clone)]
 struct Waiting(Arc<Mutex<Outstanding>>);
 
 struct Outstanding {
-    /// Each with the length of its message.
+    /// The callback of each in-flight request and the size in bytes of the message that carried it,
+    /// keyed by request id.
     replies: BTreeMap<u64, (OnAnswer, usize)>,
     silent_since: Instant,
 }
@@ -122,8 +126,8 @@ impl Waiting {
         self.0.lock()
     }
 
-    /// Returns when the peer has been silent for longer than `silence` and the time for the oldest
-    /// message without an answer.
+    /// Completes once the peer has been silent for longer than `silence` plus an allowance for the
+    /// size of the oldest unanswered message.
     async fn fall_silent(&self, silence: Duration) {
         loop {
             tokio::time::sleep(silence / 10).await;
@@ -187,7 +191,8 @@ async fn serve(
             Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {
                 tracing::warn!("node {peer} rejected this node: {refusal}");
             }
-            // The failure detector logs that a node is unreachable, once.
+            // Log at debug level only, because the failure detector already reports an unreachable
+            // node once.
             _ => tracing::debug!("connection to node {peer} failed: {failure}"),
         }
         failed = Some((Instant::now(), failure));
@@ -253,7 +258,7 @@ async fn write(
             }
         }
         if parcels.send(proto::Parcel { requests }).await.is_err() {
-            // The reader reports the cause.
+            // The stream is broken. Wait here and let the reading side report the cause.
             std::future::pending::<()>().await;
         }
         if asked.recv_many(first, TOGETHER).await == 0 {

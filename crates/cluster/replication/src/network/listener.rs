@@ -1,8 +1,8 @@
-//! Answers the requests of peers.
+//! The gRPC server that handles requests from peers.
 //!
-//! The requests of a stream reach each group in the order in which they were sent: each is passed
-//! to its group before the next one is read. An answer that depends on a write follows after the
-//! sync.
+//! Requests on a stream reach each group in the order in which they were sent, because each one is
+//! passed to its group before the next is read. A response that depends on a write is sent only
+//! after that write has been synced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,35 +31,37 @@ use crate::runtime;
 use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NodeId, Refusal};
 use crate::store::NodeStore;
 
-/// Maximum number of answers in one message.
+/// Maximum number of responses batched into one message.
 const ANSWERS: usize = 256;
-/// Maximum length of entries that are decoded before other tasks of the thread continue, in bytes.
+/// Requests up to this many bytes are decoded inline. Larger ones are decoded without blocking the
+/// thread's other tasks.
 const DECODED_INLINE: usize = 256 << 10;
 
-/// The layer above: answers messages that other nodes forward to it, and chooses leaders.
+/// Callbacks into the cluster layer, which handles messages forwarded by other nodes and chooses
+/// leaders.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers `body` from node `from`.
+    /// Handles the message `body` from node `from` and returns the response.
     fn answer(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
+    /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`
+    /// to reject the pipe.
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
 
-    /// Answers `body` from a process that is not a node yet.
+    /// Handles a join request from a process that is not yet a node of the cluster.
     fn answer_join_request(
         &self,
         incarnation: Incarnation,
         body: Bytes,
     ) -> BoxFuture<'static, Bytes>;
 
-    /// Called if a leader lacks `entry`, which is committed here.
+    /// Called when a leader's log is missing `entry` although this node has committed it.
     fn note_contradiction(&self, shard: ShardId, entry: EntryId);
 
-    /// Chooses the next leader of a group, because this node is about to stop or cannot apply
-    /// entries.
+    /// Chooses the next leader of a group when this node is about to stop or cannot apply entries.
     fn successor(&self, group: Group) -> BoxFuture<'static, Option<NodeId>>;
 }
 
-/// The replicas that get requests and ticks.
+/// The local replicas that currently receive requests and timer ticks.
 #[derive(Clone, Default)]
 pub(crate) struct ServedReplicas(Arc<RwLock<BTreeMap<ShardId, Arc<Replica>>>>);
 
@@ -89,7 +91,7 @@ impl ServedReplicas {
     }
 }
 
-/// The gRPC service.
+/// The gRPC service that a node exposes to its peers.
 #[derive(Clone)]
 pub(crate) struct Listener {
     pub identity_headers: Arc<IdentityHeaders>,
@@ -107,7 +109,7 @@ impl Listener {
         self.identity_headers.check(request.metadata()).map_err(Refusal::into_status)
     }
 
-    /// Adds this node's identity to an answer.
+    /// Builds a response whose headers carry this node's identity.
     fn signed<T>(&self, caller: Identity, body: T) -> tonic::Response<T> {
         let mut response = tonic::Response::new(body);
         self.identity_headers.sign(response.metadata_mut(), caller.node);
@@ -118,7 +120,8 @@ impl Listener {
         u16::try_from(number).ok().map(ShardId)
     }
 
-    /// The replica of a shard, unless the node that asks for it is excluded.
+    /// Returns the local replica of `shard`, unless the requesting node has been excluded from the
+    /// cluster.
     pub fn replica_for(&self, from: NodeId, shard: u32) -> Option<Arc<Replica>> {
         let replica = self.served.get(Listener::shard(shard)?)?;
         (!self.identity_headers.roster.is_excluded(from)).then_some(replica)
@@ -135,7 +138,7 @@ impl Listener {
         replica.note_reports(&request);
         let length = request.encoded_len();
         replica.traffic.add_received(length as u64);
-        // On this thread: a later request must not reach the group before this one.
+        // Decode on this thread so that a later request cannot reach the group first.
         let request = match length {
             ..=DECODED_INLINE => wire::to_request(request),
             _ => in_place(|| wire::to_request(request)),
@@ -165,7 +168,8 @@ impl Listener {
             for request in parcel.requests {
                 let id = request.id;
                 let answers = answers.clone();
-                // If the stream broke, the peer sends the request again.
+                // Send errors can be ignored, because the peer retries the request if the stream
+                // has broken.
                 let respond = move |answer| _ = answers.send(proto::Answer { id, ..answer });
                 self.answer(request, Box::new(respond));
             }
@@ -179,7 +183,8 @@ impl Listener {
         Ok(peer_handler.answer(from, body).await)
     }
 
-    /// Returns the messages for the other node. They end when this node stops.
+    /// Accepts a pipe and returns the stream of outgoing messages, which is closed when this node
+    /// stops.
     pub fn accept_pipe(&self, incoming: Messages) -> Result<Messages, Status> {
         let outgoing = self.peer_handler.as_ref().and_then(|it| it.accept_pipe(incoming));
         let outgoing = outgoing.ok_or_else(|| Status::unavailable("this node accepts no pipe"))?;
@@ -219,7 +224,7 @@ impl peer_server::Peer for Listener {
         request: Request<Streaming<proto::Parcel>>,
     ) -> Result<tonic::Response<Self::LinkStream>, Status> {
         let caller = self.caller(&request)?;
-        // The peer limits its requests without an answer.
+        // An unbounded channel is safe because the peer limits its in-flight requests.
         let (answers, outgoing) = mpsc::unbounded_channel();
         runtime::spawn(self.clone().serve_link(request.into_inner(), answers));
         let outgoing = stream::unfold(outgoing, |mut outgoing| async {

@@ -1,17 +1,17 @@
-//! Requests between nodes, over gRPC. The messages are defined in `proto/peer.proto`.
+//! Communication between nodes over gRPC. The messages are defined in `proto/peer.proto`.
 //!
 //! | file | content |
 //! |---|---|
-//! | `peers.rs` | three connections to each peer |
-//! | `link.rs` | one stream that carries the requests of all shards |
-//! | `pipe.rs` | messages of the layer above, in both directions |
-//! | `listener.rs` | the server: answers the requests of peers |
-//! | `join_request.rs` | the request of a new node to join a cluster |
+//! | `peers.rs` | maintains three connections to each peer |
+//! | `link.rs` | multiplexes the requests of all shards over one stream |
+//! | `pipe.rs` | bidirectional message streams for the layer above |
+//! | `listener.rs` | the server that handles requests from peers |
+//! | `join_request.rs` | a new node's request to join a cluster |
 //! | `probe.rs` | checks that a new node accepts connections |
 //! | `diagnosis.rs` | classifies the error of a failed call |
-//! | `traffic.rs` | counts the bytes of replication |
-//! | `wire.rs` | conversion between protobuf messages and the types of Raft |
-//! | `codec.rs` | a checksum behind each message |
+//! | `traffic.rs` | counts replication traffic in bytes |
+//! | `wire.rs` | converts between protobuf messages and Raft types |
+//! | `codec.rs` | appends a checksum to each message |
 
 pub(crate) mod codec;
 pub(crate) mod diagnosis;

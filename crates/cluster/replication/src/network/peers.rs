@@ -6,9 +6,9 @@
 //!  shard 9 ┘  forwarded bytes ───────────────▶ bulk ────┘
 //! ```
 //!
-//! There are three connections, so that a large value on its way to a slow follower does not delay
-//! the heartbeats. They are opened from this node's own peer address when first needed, and again
-//! when they break. Snapshots have a fourth one.
+//! Traffic is split across three connections so that a large value being sent to a slow follower
+//! does not delay heartbeats. Snapshots use a fourth connection. Connections are opened lazily from
+//! this node's own peer address and are reopened when they break.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -41,15 +41,17 @@ use crate::security::identity::{Identity, IdentityHeaders, NO_NODE, NodeId, Refu
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimEndpoint, SimRoute};
 
-/// Size of the largest message: one entry with the largest batch that the engine accepts.
+/// Maximum message size in bytes, which is enough for one entry containing the largest batch that
+/// the engine accepts.
 pub(crate) const MAX_MESSAGE: usize = (1 << 30) + (64 << 20);
-/// Bytes in flight that the receiver has not yet consumed.
+/// The HTTP/2 flow-control window of a stream: how many bytes may be in flight before the receiver
+/// consumes them.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 8 << 20;
 
 pub(crate) type Client = PeerClient<InterceptedService<Channel, Signer>>;
 
-/// Adds this node's identity to each request to one peer.
+/// An interceptor that adds this node's identity to every request sent to a particular peer.
 #[derive(Clone)]
 pub(crate) struct Signer {
     identity_headers: Arc<IdentityHeaders>,
@@ -73,7 +75,8 @@ impl Signer {
         self.identity_headers.roster.note_refusal(self.to, refusal);
     }
 
-    /// The identity of the peer that answered, if it is the one that was called.
+    /// Checks that a response comes from the peer that was called, and returns that peer's
+    /// identity.
     pub fn verify(&self, headers: &MetadataMap) -> std::result::Result<Identity, Refusal> {
         let identity = self.identity_headers.check(headers)?;
         let meant = self.to == NO_NODE || self.to == identity.node;
@@ -83,14 +86,14 @@ impl Signer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// Small messages that must not wait.
+    /// The connection carries small, latency-sensitive messages.
     Light,
-    /// Large messages, which delay keep-alive answers.
+    /// The connection carries large messages, which can delay keep-alive responses.
     Heavy,
 }
 
 impl Load {
-    /// Timeout for a keep-alive answer.
+    /// Returns how long to wait for a keep-alive response.
     fn keep_alive(self, timing: Timing) -> Duration {
         match self {
             Load::Light => 2 * timing.lease(),
@@ -106,10 +109,11 @@ struct Shared {
     identity_headers: Arc<IdentityHeaders>,
     timing: Timing,
     from: IpAddr,
-    /// `None` on a simulated network.
+    /// Opens TLS connections to peers. This is `None` on a simulated network.
     connector: Option<Connector>,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
-    /// Runs the connections. Other threads send requests too.
+    /// The runtime that drives the connections. It is stored because requests are also sent from
+    /// threads outside of it.
     runtime: Handle,
     #[cfg(feature = "simulation")]
     sim_endpoint: Option<SimEndpoint>,
@@ -130,11 +134,11 @@ pub(crate) enum Bulk {
     Simulated(SimRoute),
 }
 
-/// A connection that can be replaced.
+/// A connection that can be replaced with a new one if it hangs.
 pub(crate) struct Reconnecting {
     client: Mutex<Client>,
     dial: Dial,
-    /// When the connection was created; `None` once the peer has answered on it.
+    /// The time at which the connection was created, or `None` once the peer has responded on it.
     opening_since: Mutex<Option<Instant>>,
 }
 
@@ -145,9 +149,9 @@ impl Reconnecting {
 }
 
 impl Bulk {
-    /// Uses a new connection for later calls, because an answer timed out: after a corrupt frame a
-    /// connection can hang. Running calls continue on the old one. A new connection is kept until
-    /// its handshake is overdue.
+    /// Switches future calls to a new connection after a timeout, because a corrupt frame can make
+    /// a connection hang. Calls in flight continue on the old connection. A newly opened connection
+    /// is not replaced until its handshake has timed out.
     pub fn reconnect(&self, timing: Timing) {
         match self {
             Bulk::Real(renewed) => {
@@ -184,7 +188,8 @@ impl Bulk {
         }
     }
 
-    /// Sends bytes and waits for the answer, of which `signer` says whether it is the peer's.
+    /// Sends `body` and waits for the response, using `signer` to verify that it comes from the
+    /// intended peer.
     pub async fn forward(&self, body: Bytes, signer: &Signer) -> Verified<Bytes> {
         match self {
             Bulk::Real(renewed) => {
@@ -205,7 +210,8 @@ impl Bulk {
                 let stopped = || Box::new(Status::unavailable("this node has stopped"));
                 let mut client = (renewed.dial)().ok_or_else(stopped)?;
                 let opened = client.pipe(pipe::encoded(outgoing)).await.map_err(Box::new)?;
-                // The connection lasts as long as its client.
+                // Keep the client alive inside the stream, because dropping it would close the
+                // connection.
                 let keep_open = move |_: &Bytes| _ = &client;
                 let verified = signer.verify(opened.metadata());
                 Ok(verified.map(|_| pipe::decoded(opened.into_inner()).inspect(keep_open).boxed()))
@@ -216,7 +222,8 @@ impl Bulk {
     }
 }
 
-/// An answer, unless it is not the peer's, or there is none.
+/// The result of a call to a peer. The outer error means that the call failed, and the inner one
+/// that the response did not come from the intended peer.
 pub(crate) type Verified<T> = std::result::Result<std::result::Result<T, Refusal>, Box<Status>>;
 
 type HelloResult = std::result::Result<Response<proto::HelloReply>, Box<Status>>;
@@ -246,7 +253,7 @@ impl Peers {
         }))
     }
 
-    /// Peers on a simulated network.
+    /// Creates a connection pool on a simulated network.
     #[cfg(feature = "simulation")]
     pub fn simulated(
         identity_headers: Arc<IdentityHeaders>,
@@ -264,10 +271,11 @@ impl Peers {
         }))
     }
 
-    /// The connections to `node`. `address` counts only if the roster has no newer one.
+    /// Returns the connections to `node`. `address` is used only if the roster does not contain a
+    /// newer one.
     ///
     /// # Errors
-    /// If the address is malformed, or the node is excluded.
+    /// Fails if the address is malformed or the node has been excluded from the cluster.
     pub fn get(&self, node: NodeId, address: &str) -> Result<Arc<Peer>> {
         if self.0.identity_headers.roster.is_excluded(node) {
             let cause = "the cluster was recovered without this node".to_owned();
@@ -280,7 +288,7 @@ impl Peers {
             return Ok(Arc::clone(peer));
         }
         let peer = Arc::new(self.reach(node, address)?);
-        // Replaces the connections to an old address.
+        // This replaces any connections to the node's previous address.
         peers.insert(node, Arc::clone(&peer));
         Ok(peer)
     }
@@ -318,18 +326,18 @@ impl Peers {
         Ok(Peer { address: address.to_owned(), urgent, entries, bulk: bulk()?, snapshots: bulk()? })
     }
 
-    /// Creates connections to `node` while this node runs.
+    /// Returns a function that creates connections to `node` for as long as this node is running.
     fn dial(&self, node: NodeId, address: &str, load: Load) -> Dial {
-        // Weak, because the links are part of `Shared`.
+        // Use a weak reference to avoid a cycle, because the links are owned by `Shared`.
         let shared = Arc::downgrade(&self.0);
         let address = address.to_owned();
         Box::new(move || Peers(shared.upgrade()?).client(node, &address, load).ok())
     }
 
-    /// A new connection to the node at `address`.
+    /// Creates a client with a new connection to the node at `address`.
     ///
     /// # Errors
-    /// If the address is malformed.
+    /// Fails if the address is malformed.
     pub fn client(&self, node: NodeId, address: &str, load: Load) -> Result<Client> {
         let endpoint = self.endpoint(address, load)?;
         let connector = self.0.connector.clone().ok_or_else(|| Error::Unreachable {
@@ -346,7 +354,8 @@ impl Peers {
     /// Asks the node at `address` for its identity.
     ///
     /// # Errors
-    /// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`].
+    /// Returns [`Error::Refused`] if the identity check fails, [`Error::Unreachable`] if no
+    /// connection can be made, and [`Error::Unanswered`] if no response arrives.
     pub async fn hello(&self, address: &str, padding: usize) -> Result<Identity> {
         let hello = proto::HelloRequest { padding: vec![0; padding].into() };
         let reply = self.hello_reply(NO_NODE, address, hello).await?;
@@ -354,7 +363,8 @@ impl Peers {
         Ok(self.signer(NO_NODE).verify(reply.metadata())?)
     }
 
-    /// Calls `node` on a new connection, and returns why that fails, or `None` if it succeeds.
+    /// Calls `node` on a new connection. Returns the cause of the failure, or `None` if the call
+    /// succeeds.
     pub async fn diagnose(&self, node: NodeId, address: &str) -> Option<Cause> {
         match self.hello_reply(node, address, proto::HelloRequest::default()).await {
             Ok(Ok(reply)) => self.signer(node).verify(reply.metadata()).err().map(cause_of_refusal),
@@ -379,12 +389,13 @@ impl Peers {
         Ok(client.hello(hello).await.map_err(Box::new))
     }
 
-    /// Opens connections to peers. `None` on a simulated network.
+    /// Returns the connector that opens connections to peers, or `None` on a simulated network.
     pub fn connector(&self) -> Option<Connector> {
         self.0.connector.clone()
     }
 
-    /// Adds this node's identity to requests to `node`, and checks its answers.
+    /// Returns a signer that adds this node's identity to requests for `node` and verifies the
+    /// responses.
     pub fn signer(&self, node: NodeId) -> Signer {
         Signer { identity_headers: Arc::clone(&self.0.identity_headers), to: node }
     }
@@ -395,7 +406,7 @@ impl Peers {
             cause: error.to_string(),
         };
         let timing = self.0.timing;
-        // The connector adds TLS and the local address.
+        // The scheme is plain HTTP because the connector adds TLS and binds the local address.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(unusable)?
             .connect_timeout(timing.handshake())
@@ -409,7 +420,7 @@ impl Peers {
     }
 }
 
-/// The error for a failed call.
+/// Converts the gRPC status of a failed call into an error.
 pub(crate) fn failure(address: &str, status: &Status) -> Error {
     let address = address.to_owned();
     let cause = describe(status);
@@ -426,7 +437,7 @@ fn refused_handshake(cause: &(dyn std::error::Error + 'static)) -> Option<Refusa
     Refusal::from_io_error(cause.downcast_ref()?)
 }
 
-/// The text of a status with its causes, which tonic omits.
+/// Formats a status together with its chain of causes, which tonic omits.
 pub(crate) fn describe(status: &Status) -> String {
     causes(status).fold(status.message().to_owned(), |text, cause| {
         let cause = cause.to_string();

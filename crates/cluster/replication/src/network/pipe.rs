@@ -1,10 +1,12 @@
-//! Pipes: messages of the layer above between two nodes, in both directions.
+//! Pipes are bidirectional message streams between two nodes, for use by higher layers.
 //!
-//! A message in a pipe costs much less than `forward`, which is a call with headers and an answer.
-//! Each pipe has a connection of its own, so that no snapshot delays it.
+//! Sending a message through a pipe is much cheaper than `forward`, which makes a full call with
+//! headers and a response. Each pipe has its own connection, so that it is never delayed by a
+//! snapshot.
 //!
-//! Messages arrive in order and at most once. If one is lost, no later one arrives. A pipe that the
-//! network has cut can stay silent, so its users need timeouts.
+//! Messages arrive in order and at most once. If a message is lost, no later message arrives. A
+//! pipe that is cut by a network failure may simply go silent, so its users need their own
+//! timeouts.
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -13,7 +15,8 @@ use tonic::{Status, Streaming};
 
 use crate::proto::PipeMessage;
 
-/// One direction of a pipe. It ends when the sender has no more messages, or the pipe breaks.
+/// One direction of a pipe. The stream ends when the sender has no more messages or the pipe
+/// breaks.
 pub type Messages = BoxStream<'static, Bytes>;
 
 pub(crate) fn encoded(messages: Messages) -> impl Stream<Item = PipeMessage> + Send {

@@ -1,5 +1,5 @@
-//! The peer address of a process that is not a node yet. Members check that they can connect to it,
-//! and other such processes ask for its state.
+//! Listens on the peer address of a process that has not joined a cluster yet. This lets members
+//! check that they can connect to the process, and lets other joining processes query its state.
 //!
 //! ```text
 //!  new node ── join request ──▶ member
@@ -39,10 +39,11 @@ pub struct ProbeListener {
 }
 
 impl ProbeListener {
-    /// `answer` gets the bodies of [`send_join_request`](crate::send_join_request).
+    /// Starts listening on `listen`. `answer` is called with the body of each request made by
+    /// [`send_join_request`](crate::send_join_request).
     ///
     /// # Errors
-    /// [`Error::Listen`].
+    /// Returns [`Error::Listen`] if TLS cannot be set up or the address cannot be bound.
     pub fn start(
         listen: SocketAddr,
         (tls, secret): (Option<Tls>, Secret),
@@ -63,19 +64,20 @@ impl ProbeListener {
         })
     }
 
-    /// Closes the connections, so that members connect to the node that follows. Returns when the
-    /// address is free again.
+    /// Closes all connections, so that members reconnect to the node that takes over the address.
+    /// Returns once the address is free again.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.server).await.is_err() {
             self.server.abort();
-            // The error says that the task was aborted.
+            // The error can be ignored, because it only reports that the task was aborted.
             let _ = self.server.await;
         }
     }
 }
 
-/// The gRPC service. It answers only other processes that are no nodes yet.
+/// The gRPC service of a process that has not joined a cluster. It only responds to other processes
+/// that have not joined one either.
 struct NoNodeYet {
     identity_headers: IdentityHeaders,
     answer: Box<dyn Fn(Bytes) -> Bytes + Send + Sync>,
@@ -138,7 +140,7 @@ impl peer_server::Peer for NoNodeYet {
     }
 }
 
-/// Opens a connection to the process at `address`, and closes it.
+/// Checks that the process at `address` is reachable by opening a connection and closing it again.
 pub(crate) async fn probe(mut connector: Connector, address: &str) -> Result<(), Error> {
     let unreachable = |cause: String| Error::Unreachable { address: address.to_owned(), cause };
     let uri: Uri =

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The bytes of Raft requests and snapshots, without answers and the framing of the transport.
+/// Byte counts for Raft requests and snapshots, excluding responses and transport framing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub received: u64,

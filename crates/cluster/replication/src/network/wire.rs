@@ -1,7 +1,7 @@
-//! Conversion between protobuf messages and the types of Raft.
+//! Converts between protobuf messages and Raft types.
 //!
-//! A message from a peer is checked as far as possible. If a field is missing or the checksum of an
-//! entry is wrong, the message is refused.
+//! Messages from peers are validated as far as possible. A message is rejected if, for example, a
+//! field is missing or an entry's checksum does not match.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,11 @@ use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
 use crate::security::identity::NodeId;
 
-/// Longer chunks are not compressed, as the receiver decompresses on a thread that also serves other requests.
+/// Chunks larger than this many bytes are not compressed, because the receiver decompresses them on
+/// a thread that also serves other requests.
 const MAX_LENGTH_TO_COMPRESS: u32 = 1 << 20;
 
-/// A message that no correct peer sends.
+/// The error for a message that a correct peer would never send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("a message has no field `{0}`")]
@@ -119,7 +120,7 @@ pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> 
     }
 }
 
-/// Checks that the leader of `term` can have these entries after `previous`.
+/// Checks that `entries` could validly follow `previous` in the log of the leader of `term`.
 fn check_order(
     mut previous: Option<EntryId>,
     entries: &[Entry],
@@ -242,7 +243,7 @@ pub(crate) fn to_disk_report(answer: &proto::Answer) -> DiskReport {
     }
 }
 
-/// How full the follower's disk is.
+/// Decodes the disk fullness that a follower reports in its response.
 pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
     match answer.fullness {
         0 => Fullness::Ample,
@@ -254,7 +255,7 @@ pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
     }
 }
 
-/// Part `number` of a snapshot, compressed if that makes it shorter.
+/// Encodes chunk `number` of a snapshot, compressing it if that saves space.
 pub(crate) fn chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
     let effects = effects::encode(records);
     let checksum = chunk_checksum(number, &effects);
@@ -297,11 +298,12 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// Entries with these ids after entry 3 of term 2, from the leader of term 3.
+    /// Builds an append request from the leader of term 3, with entries that have the given ids and
+    /// follow entry 3 of term 2.
     fn append(ids: [(u64, u64); 3]) -> Request {
         let mut batch = WriteBatch::new();
         batch.set("key", "value").remove("gone");
-        // In the form that decoding gives, so that `Debug` shows the same.
+        // Round-trip the batch so that its `Debug` output matches that of a decoded one.
         let batch = effects::decode(&effects::encode(&batch)).unwrap();
         let members = Membership::of_voters(&[(NodeId(1), "a:1".into())]).unwrap();
         let payloads =

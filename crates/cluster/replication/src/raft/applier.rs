@@ -1,8 +1,9 @@
-//! The task that applies the committed entries of a replica.
+//! The task that applies a replica's committed entries.
 //!
-//! Applying is cheap: the bytes are in the log already, and the index is updated to point at them,
-//! for many entries at once. The task may wait for long, see
-//! [`apply_gate`](crate::raft::apply_gate). Meanwhile the replica still votes and stores entries.
+//! Applying is cheap, because the data is already in the log and only the index has to be updated,
+//! which is done for many entries at a time. The task can nevertheless be blocked for a long time
+//! (see [`apply_gate`](crate::raft::apply_gate)). The replica continues to vote and store entries
+//! during that time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::runtime::{self, Moment};
 /// Maximum number of entries that are applied before the callers that proposed them are notified.
 const APPLIED_AT_ONCE: u64 = 1024;
 
-/// Starts the task. It ends when the replica stops.
+/// Spawns the applier task, which exits when the replica stops.
 pub(crate) fn start(replica: &Arc<Replica>) {
     let halt = HaltOnDrop(Arc::clone(replica));
     runtime::spawn(async move {
@@ -50,7 +51,8 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
             continue;
         };
         let last = EntryIndex(indexes.end.0 - 1);
-        // Entries that have left the cache may be large.
+        // Assume the worst for entries that have been evicted from the cache, because they may be
+        // large.
         let work = replica.cache.work(indexes).unwrap_or(usize::MAX);
         #[cfg(feature = "simulation")]
         if let Some(host) = crate::simulation::Host::current() {
@@ -70,14 +72,15 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
     Ok(())
 }
 
-/// Whether this node has won an election, but is far from ready. Another voter may serve sooner.
+/// Returns whether this node has won an election but has such a large apply backlog that another
+/// voter might be able to serve sooner.
 fn is_late_leader(state: &State, timing: Timing) -> bool {
     state.raft.role() == Role::Leader
         && !state.raft.is_ready()
         && delays::behind(Duration::ZERO, state.backlog.estimate(Moment::now()), timing).is_some()
 }
 
-/// The entries to apply next, and the number of their effects.
+/// Returns the range of entries to apply next, and the number of write operations in them.
 fn begin_step(state: &mut State, marks: &Marks) -> Option<(Range<EntryIndex>, u64)> {
     let start = state.raft.last_applied().map_or(0, |applied| applied.index.0 + 1);
     let end = (state.to_apply?.index.0 + 1).min(start + APPLIED_AT_ONCE);

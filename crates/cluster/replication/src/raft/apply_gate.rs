@@ -1,15 +1,16 @@
-//! Who may write a shard's records: committed entries, or a snapshot that is being received.
+//! Coordinates the two writers of a shard's records: committed entries and incoming snapshots.
 //!
-//! While a snapshot is received, no entry is applied: an entry older than the snapshot's records
-//! would overwrite them for good. A snapshot that was received in part may leave newer records
-//! behind, which is harmless, see [`store`](crate::store).
+//! No entry is applied while a snapshot is being received, because an entry older than the
+//! snapshot's records would overwrite them permanently. A partially received snapshot may leave
+//! newer records behind, which is harmless (see [`store`](crate::store)).
 //!
-//! Entries with many effects, and all entries of a store that is larger than its memory, are applied
-//! on a thread for blocking work. Meanwhile the group appends entries, votes, and answers heartbeats.
+//! The reverse conflict also exists. When a key has two records, the one written later wins, so no
+//! snapshot record may be written after an entry that is newer than the snapshot's base. If such an
+//! entry arrives from a newer leader, the snapshot is *overtaken* and aborted.
 //!
-//! Of two records of a key, the later written one counts. So no record of a snapshot may be written
-//! after an entry that is newer than the snapshot's base. If such an entry arrives from a newer
-//! leader, the snapshot is *overtaken* and aborted.
+//! Entries with many effects are applied on a blocking thread, as are all entries if the store is
+//! larger than its memory. The group can thus continue to append entries, vote and respond to
+//! heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,17 +25,18 @@ use tokio::sync::{
 use crate::entry_log::{EntryIndex, EntryLog, Term};
 use crate::runtime;
 
-/// Maximum number of effects that are applied on a thread that serves other groups. An effect takes
-/// about a microsecond.
+/// Maximum number of write operations to apply inline, on a thread that also serves other groups.
+/// Each takes about a microsecond.
 const APPLIED_INLINE: usize = 500;
-/// Write-locked while a large entry is applied, which locks the index of the store. Until then no
-/// thread that serves other groups may wait for that index. A process has one store, except in
-/// tests.
+/// Write-locked while a large entry is being applied, which locks the store's index. Threads that
+/// serve other groups check this lock to avoid blocking on the index. It can be global because a
+/// process has only one store, except in tests.
 static LARGE: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
 /// Delay before retrying an entry that cannot be applied.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether retrying may help, because the record is repaired or the node replaced.
+/// Returns whether `error` concerns a corrupt or unreadable record. Such errors are retried until
+/// the record is repaired or the node is replaced.
 fn is_lost(error: &Error) -> bool {
     error.is_corruption() || error.is_unreadable()
 }
@@ -42,40 +44,43 @@ fn is_lost(error: &Error) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     receiving: parking_lot::Mutex<Option<Receiving>>,
-    /// Write-locked while the records change, read-locked by reads of several keys. A snapshot holds
-    /// it from its first chunk until it is installed.
+    /// Write-locked while the shard's records are modified, and read-locked by multi-key reads. A
+    /// snapshot holds the lock from its first chunk until it is installed.
     records: Arc<RwLock<()>>,
     /// Locked while entries are applied.
     applying: Arc<Mutex<()>>,
-    /// Locked while entries or a chunk are written.
+    /// Locked while log entries or a snapshot chunk are being written.
     writing: Arc<Mutex<()>>,
     installing: Mutex<()>,
-    /// Counts the beginnings and ends of snapshots: odd while one is received.
+    /// Incremented whenever a snapshot starts or finishes, so the value is odd while one is being
+    /// received.
     turns: AtomicU64,
-    /// Notified when a snapshot is overtaken.
+    /// Notified when the incoming snapshot is superseded and must be aborted.
     overtaken_signal: Notify,
-    /// Whether an entry cannot be applied.
+    /// Whether the replica is stuck on a committed entry that cannot be applied.
     blocked: AtomicBool,
-    /// Whether the group has stopped, so that no record is written any more.
+    /// Whether the group has stopped, after which no more records may be written.
     sealed: AtomicBool,
     /// Notified when the gate is blocked or sealed.
     changed: Notify,
 }
 
-/// The records do not change while it is held.
+/// A guard that prevents a shard's records from changing while it is held.
 pub type RecordsLock = OwnedRwLockReadGuard<()>;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
 struct Receiving {
-    /// The term of the leader that sends it.
+    /// The term of the leader that is sending the snapshot.
     term: Term,
     base: EntryIndex,
-    /// Whether entries after the base arrived, or a snapshot of a later leader.
+    /// Whether the snapshot has been superseded, either by entries after its base or by a snapshot
+    /// from a newer leader.
     overtaken: bool,
 }
 
-/// Entries after the base arrived before the last chunk, or the group has stopped.
+/// The error for a snapshot that must be aborted, because entries after its base arrived before its
+/// last chunk or because the group has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica's log is past the snapshot")]
 pub(crate) struct Overtaken;
@@ -85,14 +90,15 @@ pub(crate) struct Overtaken;
 pub(crate) struct Busy;
 
 impl Gate {
-    /// Closes the gate for a snapshot with the last entry `base`. Returns once no entry is being
-    /// applied or written. The gate opens when the permit is dropped.
+    /// Acquires exclusive access to the records for a snapshot whose last entry is `base`. Returns
+    /// once no entry is being applied or written. Dropping the permit releases the access.
     pub async fn begin_snapshot(
         self: &Arc<Gate>,
         term: Term,
         base: EntryIndex,
     ) -> std::result::Result<SnapshotPermit, Busy> {
-        // The old leader may be gone without closing the stream. The new leader retries.
+        // Abort a snapshot from an older leader, which may have died without closing its stream.
+        // The new leader will retry.
         self.overtake_if(|running| running.term < term);
         match &mut *self.receiving.lock() {
             free @ None if !self.is_sealed() => {
@@ -115,12 +121,12 @@ impl Gate {
         }
     }
 
-    /// Applies entries up to `up_to` once the gate permits it. `work` is how many effects they have,
-    /// see [`work_of`](crate::raft::entry::work_of).
+    /// Applies entries up to `up_to` as soon as the gate allows it. `work` is their number of
+    /// effects (see [`work_of`](crate::raft::entry::work_of)).
     ///
-    /// In a store with corrupt records, an entry may be impossible to apply. It is retried until
-    /// their keys are identified, or the node is replaced. Meanwhile the group still votes and stores
-    /// entries, which other nodes may need.
+    /// If the store contains corrupt records, an entry may be impossible to apply. It is then
+    /// retried until the keys of those records are identified or the node is replaced. During that
+    /// time, the group continues to vote and store entries, because other nodes may depend on it.
     pub async fn apply(
         &self,
         log: &Arc<dyn EntryLog>,
@@ -165,19 +171,21 @@ impl Gate {
         }
     }
 
-    /// Must be called before entries up to `last` are appended. Hold the result until they are.
+    /// Acquires the right to append entries up to `last`. Hold the returned guard until they have
+    /// been appended.
     pub async fn begin_append(&self, last: EntryIndex) -> Writing {
         let writing = Arc::clone(&self.writing).lock_owned().await;
         self.overtake_if(|running| last > running.base);
         Writing { _lock: writing }
     }
 
-    /// Whether a committed entry cannot be applied.
+    /// Returns whether the replica is stuck on a committed entry that cannot be applied.
     pub fn is_blocked(&self) -> bool {
         self.blocked.load(Ordering::Acquire)
     }
 
-    /// Waits until a committed entry cannot be applied. Returns false when the group stops.
+    /// Waits until the replica gets stuck on a committed entry. Returns false if the group stops
+    /// instead.
     pub async fn blocked(&self) -> bool {
         self.wait_until(|| self.is_blocked() || self.is_sealed()).await;
         !self.is_sealed()
@@ -185,7 +193,7 @@ impl Gate {
 
     async fn wait_until(&self, is_reached: impl Fn() -> bool) {
         loop {
-            // From here on no notification is missed.
+            // Register for notifications before checking the condition, so that none is missed.
             let changed = self.changed.notified();
             if is_reached() {
                 return;
@@ -194,8 +202,8 @@ impl Gate {
         }
     }
 
-    /// Prevents all later writes of records: the next group of the shard on this node starts from
-    /// the current ones.
+    /// Prevents any further writes to the records, because the shard's next group on this node will
+    /// start from their current state.
     pub fn seal(&self) {
         self.sealed.store(true, Ordering::Release);
         self.changed.notify_waiters();
@@ -206,46 +214,51 @@ impl Gate {
         self.sealed.load(Ordering::Acquire)
     }
 
-    /// After [`seal`](Gate::seal): waits until no entry is applied and no chunk is written.
+    /// Waits until no entry is being applied and no chunk is being written. Call
+    /// [`seal`](Gate::seal) first.
     pub async fn wait_quiet(&self) {
         assert!(self.is_sealed(), "only a sealed gate stays quiet");
         drop(self.applying.lock().await);
         drop(self.writing.lock().await);
     }
 
-    /// Must be called before a snapshot is installed. Hold the result until it is.
+    /// Acquires the right to install a snapshot. Hold the returned guard until the installation is
+    /// complete.
     ///
     /// # Errors
-    /// [`Error::Closed`] once the gate is sealed.
+    /// Returns [`Error::Closed`] if the gate has been sealed.
     pub async fn install(&self) -> Result<MutexGuard<'_, ()>> {
         let installing = self.installing.lock().await;
         if self.is_sealed() { Err(Error::Closed) } else { Ok(installing) }
     }
 
-    /// After [`seal`](Gate::seal): waits until no snapshot is being installed, which may take long.
+    /// Waits for any snapshot installation to finish, which can take a long time. Call
+    /// [`seal`](Gate::seal) first.
     pub async fn wait_installed(&self) {
         drop(self.installing.lock().await);
     }
 
-    /// As [`lock_records`](Gate::lock_records), but waits.
+    /// Read-locks the records like [`lock_records`](Gate::lock_records), but waits if they are
+    /// being modified.
     pub async fn records(&self) -> RwLockReadGuard<'_, ()> {
         self.records.read().await
     }
 
-    /// Keeps the records unchanged. `None` if they are changing now.
+    /// Tries to read-lock the records so that they cannot change. Returns `None` if they are being
+    /// modified.
     pub fn lock_records(&self) -> Option<RecordsLock> {
         Arc::clone(&self.records).try_read_owned().ok()
     }
 
-    /// The number of snapshots received; `None` while one is being received.
+    /// Returns the number of snapshots received so far, or `None` while one is being received.
     pub fn snapshots(&self) -> Option<u64> {
         let turns = self.turns.load(Ordering::Acquire);
         turns.is_multiple_of(2).then_some(turns / 2)
     }
 }
 
-/// Applies entries, on another thread if that takes long or has to wait for the index. Keeps
-/// `locks` until it has finished, even if the caller does not wait.
+/// Applies entries, using a blocking thread if that would be slow or would wait for the index.
+/// `locks` are held until the work has finished, even if the caller is cancelled.
 async fn apply_now(
     log: &Arc<dyn EntryLog>,
     up_to: EntryIndex,
@@ -267,18 +280,20 @@ async fn apply_now(
         Ok(applied) => applied,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime ends.
+            // The task was cancelled because the runtime is shutting down.
             Err(_) => Err(Error::Closed),
         },
     }
 }
 
-/// Applies entries on this thread. `None` if that takes long, or may wait for the index or the disk.
+/// Tries to apply entries on the current thread. Returns `None` if that would be slow or could
+/// block on the index or the disk.
 fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Result<()>> {
     if work > APPLIED_INLINE || log.exceeds_memory() {
         return None;
     }
-    // Simulations on other threads share the lock, and must not change this one.
+    // Skip the global lock, because simulations on other threads share it and must not influence
+    // this one.
     #[cfg(feature = "simulation")]
     if crate::simulation::Host::current().is_some() {
         return Some(log.apply(up_to));
@@ -291,11 +306,12 @@ fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Re
 #[derive(Debug)]
 pub(crate) struct SnapshotPermit {
     gate: Arc<Gate>,
-    /// `None` while the snapshot waits for the lock.
+    /// The exclusive lock on the shard's records, or `None` until it has been acquired.
     records: Option<OwnedRwLockWriteGuard<()>>,
 }
 
-/// Held while entries or a chunk are written. Excludes other writers and new snapshots.
+/// A guard that is held while entries or a snapshot chunk are written. It excludes other writers
+/// and new snapshots.
 #[derive(Debug)]
 pub(crate) struct Writing {
     _lock: OwnedMutexGuard<()>,
@@ -306,13 +322,14 @@ impl SnapshotPermit {
         self.gate.receiving.lock().as_ref().is_none_or(|running| running.overtaken)
     }
 
-    /// Must be called before each chunk. Hold the result until the chunk is written.
+    /// Acquires the right to write one snapshot chunk. Hold the returned guard until the chunk has
+    /// been written.
     pub async fn write(&self) -> std::result::Result<Writing, Overtaken> {
         let writing = Arc::clone(&self.gate.writing).lock_owned().await;
         if self.is_overtaken() { Err(Overtaken) } else { Ok(Writing { _lock: writing }) }
     }
 
-    /// Returns once the snapshot is overtaken.
+    /// Waits until the snapshot is superseded and must be aborted.
     pub async fn overtaken(&self) {
         while !self.is_overtaken() {
             self.gate.overtaken_signal.notified().await;
@@ -368,7 +385,7 @@ mod tests {
         tokio::pin!(applying);
         assert!(tokio::time::timeout(SHORT, &mut applying).await.is_err());
         assert_eq!(applied(&log), Some(2));
-        // The stream breaks: the log is applied from where it stood.
+        // When the snapshot stream breaks, applying resumes where it left off.
         drop(permit);
         applying.await.unwrap();
         assert_eq!(applied(&log), Some(5));
@@ -392,7 +409,7 @@ mod tests {
         assert!(gate.lock_records().is_some());
     }
 
-    /// Otherwise the snapshot would miss that it is overtaken.
+    /// A snapshot that started during an append would not notice that those entries supersede it.
     #[tokio::test]
     async fn no_snapshot_begins_while_entries_are_appended() {
         let gate = Arc::new(Gate::default());
@@ -404,7 +421,8 @@ mod tests {
         assert!(beginning.await.is_ok());
     }
 
-    /// Otherwise a follower would miss heartbeats, which follow the entries.
+    /// If appends had to wait, a follower would miss the heartbeats that are queued behind the
+    /// entries.
     #[tokio::test(start_paused = true)]
     async fn entries_are_appended_while_a_large_one_is_applied() {
         let slow_work = Pace { sync: 0..=0, work: 1_000..=1_000 };
@@ -421,7 +439,8 @@ mod tests {
         assert_eq!(applied(&log), Some(0));
     }
 
-    /// Otherwise a slow disk would delay the heartbeats of all groups, and cause elections.
+    /// If the Raft thread read from a slow disk, it would delay the heartbeats of all groups and
+    /// cause elections.
     #[tokio::test]
     async fn the_thread_of_the_groups_does_not_wait_for_old_records() {
         let store = SimStore::new(ShardId(1));
@@ -473,8 +492,8 @@ mod tests {
         assert_eq!(gate.snapshots(), Some(1));
     }
 
-    /// Otherwise the next group of the shard would apply the same entries at the same time, and
-    /// older entries after newer ones.
+    /// Without sealing, the shard's old and new groups could apply the same entries concurrently,
+    /// and so apply older entries after newer ones.
     #[tokio::test]
     async fn a_sealed_gate_rejects_all_writes() {
         let gate = Arc::new(Gate::default());

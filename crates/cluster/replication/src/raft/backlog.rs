@@ -1,8 +1,9 @@
-//! How long a replica needs to apply the entries that it has stored. As a new leader, it would take
-//! no writes for that long.
+//! Estimates how long a replica needs to apply the entries that it has stored. If it became the
+//! leader, it could not accept writes for that long.
 //!
-//! The estimate is the number of effects times the time that recent ones took. The age of an entry
-//! would not do: a disk can need a minute for the writes of one second.
+//! The estimate is the number of pending *effects* (individual write operations) multiplied by the
+//! time that recent effects took. The age of the oldest entry would be a poor measure, because a
+//! disk can take a minute to apply one second's worth of writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,26 +14,32 @@ use crate::entry_log::EntryIndex;
 use crate::raft::entry::Entry;
 use crate::runtime::Moment;
 
-/// A measurement ends after this many effects, or after this time.
+/// A speed sample is complete after this many write operations or after `SAMPLE_TIME`, whichever
+/// comes first.
 const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
-/// What was reported during a longer step stays valid until the next measurement.
+/// If an apply step takes longer than this, the slow speed reported during it remains in effect
+/// until the next sample.
 const LONG_STEP: Duration = Duration::from_secs(1);
-/// Further small entries are counted together: a follower that catches up may store millions.
+/// Number of pending entries that are tracked individually. Beyond this, small entries are merged,
+/// because a follower that is catching up may store millions of them.
 const SINGLE_ENTRIES: usize = 4096;
-/// The effects of one step. If the disk suddenly matters, a longer step would hide that for long.
+/// Maximum number of write operations per apply step. With longer steps, it would take too long to
+/// notice that the disk has become the bottleneck.
 const MAX_STEP: u64 = 1024;
-/// A replica that is faster than both reports nothing.
+/// A replica reports no backlog if it is below both this total time and `NOTABLE_EFFECT_TIME` per
+/// operation.
 const NOTABLE_TIME: Duration = Duration::from_millis(100);
 const NOTABLE_EFFECT_TIME: Duration = Duration::from_micros(100);
 
-/// What a follower reports with its answers. A shorter one is less.
+/// The apply backlog that a follower reports in its responses. Backlogs are ordered by their
+/// estimated time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Backlog {
-    /// The estimated time for all stored entries.
+    /// The estimated time needed to apply all stored entries.
     pub time: Duration,
     pub effect_time: Duration,
-    /// How long the oldest of these entries has waited.
+    /// How long the oldest unapplied entry has been waiting.
     pub age: Duration,
 }
 
@@ -50,22 +57,24 @@ struct Sample {
 }
 
 impl Sample {
-    /// A cautious value: a few slow effects say little about the others.
+    /// Returns a lower bound for the time per operation, because a few slow operations say little
+    /// about the rest.
     fn least_effect_time(self) -> Duration {
         self.time.div_f64(self.effects.max(SAMPLE_EFFECTS) as f64)
     }
 }
 
-/// The entries that a replica has not applied, and its speed.
+/// Tracks a replica's unapplied entries and the speed at which it applies them.
 #[derive(Default)]
 pub(crate) struct BacklogMeter {
     entries: VecDeque<Stored>,
-    /// The sum over `entries`.
+    /// The total number of write operations in `entries`.
     effects: u64,
-    /// It includes the effects that are being applied, but not their time.
+    /// The current speed sample. It already counts the operations being applied, but not yet their
+    /// time.
     sample: Sample,
     applying_since: Option<Moment>,
-    /// The time of an effect in the last two samples, the newer one first.
+    /// The time per write operation in each of the last two samples, newest first.
     effect_times: [Duration; 2],
 }
 
@@ -92,8 +101,8 @@ impl BacklogMeter {
         self.effects -= self.entries.drain(kept..).map(|entry| entry.effects).sum::<u64>();
     }
 
-    /// Begins to apply entries up to `last`, or fewer, so that the estimate stays current. Returns the
-    /// last of them, and the number of their effects.
+    /// Starts an apply step that extends at most to `last`, and may stop earlier to keep the
+    /// estimate current. Returns the step's last entry and its number of write operations.
     pub fn begin_step(&mut self, mut last: EntryIndex, now: Moment) -> (EntryIndex, u64) {
         let most = self.effects_in_sample_time().clamp(SAMPLE_EFFECTS, MAX_STEP);
         let mut effects = 0;
@@ -118,11 +127,12 @@ impl BacklogMeter {
         self.effects -= step.effects;
         self.sample.time += step.time;
         if step.time >= SAMPLE_TIME {
-            // Earlier fast steps would hide that the disk has become slow.
+            // Discard the earlier fast steps, which would mask that the disk has become slow.
             self.sample = step;
         }
         let Sample { effects, time } = self.sample;
-        // A low speed slows writes down, so a few fast effects must be able to correct it.
+        // A low measured speed throttles writes, so a few fast operations must be enough to correct
+        // it.
         let enough = self.effects_in_sample_time().clamp(1, SAMPLE_EFFECTS);
         if effects >= enough || time >= SAMPLE_TIME {
             self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];
@@ -133,18 +143,19 @@ impl BacklogMeter {
         }
     }
 
-    /// At the last measured speed.
+    /// Returns how many write operations fit into `SAMPLE_TIME` at the last measured speed.
     fn effects_in_sample_time(&self) -> u64 {
         (SAMPLE_TIME.as_nanos() / self.effect_times[0].as_nanos().max(1)) as u64
     }
 
-    /// `None` if the replica keeps up easily.
+    /// Returns the estimated backlog, or `None` if the replica is keeping up easily.
     pub fn estimate(&self, now: Moment) -> Option<Backlog> {
         let running = self.sample.time + (now - self.applying_since.unwrap_or(now));
         let at_least = Sample { time: running, ..self.sample }.least_effect_time();
-        // One slow sample may come from a pause of the process.
+        // Use the faster of the last two samples, because a single slow one may be due to a process
+        // pause.
         let effect_time = self.effect_times[0].min(self.effect_times[1]).max(at_least);
-        // A step that does not end is a backlog too, however few effects it has.
+        // A stalled step also counts as backlog, no matter how few operations it contains.
         let stalled = now - self.applying_since.unwrap_or(now);
         let time = effect_time.mul_f64(self.effects as f64).max(stalled);
         let age = now - self.entries.front().map_or(now, |oldest| oldest.at);
@@ -185,7 +196,7 @@ mod tests {
 
     #[test]
     fn earlier_fast_steps_do_not_hide_a_disk_that_has_become_slow() {
-        // The effects and milliseconds of each step.
+        // Each step is given as its number of operations and its duration in milliseconds.
         for steps in [[(100, 0), (8, 250), (16, 500)], [(128, 0), (128, 0), (128, 4000)]] {
             let mut meter = BacklogMeter::default();
             let mut now = Moment::now();

@@ -1,12 +1,14 @@
-//! How far the followers of a leader are behind, in time. All judgements of health begin here.
+//! Measures the replication lag of each follower as a duration. All assessments of replica health
+//! are based on it.
 //!
 //! ```text
 //!  committed ── network, sync ──▶ stored ── backlog ──▶ applied
 //!  └──────────────────── the delay ───────────────────────────┘
 //! ```
 //!
-//! The leader measures the first part in *rounds*: it notes its commit position, and waits until the
-//! follower has it. The follower [estimates](crate::raft::backlog) the second part.
+//! The lag has two parts. The leader measures the time until an entry is stored in *rounds*, in
+//! which it records its commit position and waits until the follower has reached it. The follower
+//! itself [estimates](crate::raft::backlog) the time that it needs to apply its stored entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -23,16 +25,18 @@ use crate::security::identity::NodeId;
 
 /// The backlog towards which [`Backpressure`] steers a majority of the replicas.
 const TARGET_BACKLOG: Timeout = Timeout::from_millis(750);
-/// A replica with a longer delay is *behind*. With an election of 2 s, and a second for the report,
-/// a failure then could stop writes for more than 5 s.
+/// The lag above which a replica is considered *behind*. With 2 s for an election and 1 s for the
+/// lag to be reported, a failover with more lag could block writes for over 5 s.
 const MAX_DELAY: Timeout = Timeout::from_secs(2);
-/// A younger backlog does not count: its estimate may come from other kinds of writes.
+/// Backlogs younger than this are ignored, because their estimate may be based on a different kind
+/// of write.
 const MIN_AGE: Timeout = Timeout::from_secs(1);
-/// A follower that needs this long for a round receives entries as fast as it can. Its speed is then
-/// measured in periods of this length.
+/// A follower that takes this long to reach the commit position is assumed to be receiving entries
+/// as fast as it can. Its throughput is then measured over periods of this length.
 const SATURATION: Timeout = Timeout::from_secs(1);
 
-/// The delay of a replica, if it is behind. It needs `to_store` for the committed entries.
+/// Returns a replica's total lag if it exceeds the limit. `to_store` is the time that the replica
+/// needs to store the committed entries.
 pub(crate) fn behind(
     to_store: Duration,
     backlog: Option<Backlog>,
@@ -46,36 +50,36 @@ pub(crate) fn behind(
 struct Round {
     goal: Option<EntryId>,
     begun: Moment,
-    /// How long the round before it took.
+    /// The duration of the previous measurement round.
     previous: Duration,
 }
 
-/// What an answer says about a follower.
+/// Information about a follower's load, extracted from one of its responses.
 #[derive(Clone, Copy)]
 pub(crate) struct Feedback {
     pub backlog: Option<Backlog>,
-    /// Of the entries in the request.
+    /// The size of the entries in the acknowledged request, in bytes.
     pub bytes: u64,
     pub stopping: bool,
 }
 
-/// How fast a follower receives and stores entries.
+/// Measures the throughput at which a follower receives and stores entries.
 #[derive(Default)]
 struct Intake {
-    /// The start of the running measurement, and its bytes so far.
+    /// The start time of the current measurement period and the bytes acknowledged since then.
     period: Option<(Moment, u64)>,
-    /// Bytes a second.
+    /// The last measured throughput, in bytes per second.
     rate: Option<NonZeroU64>,
 }
 
 #[derive(Default)]
 pub(crate) struct Delays {
     term: Term,
-    /// Of the followers that lack committed entries.
+    /// The current lag measurement for each follower that is missing committed entries.
     rounds: BTreeMap<NodeId, Round>,
     backlogs: BTreeMap<NodeId, Backlog>,
     intakes: BTreeMap<NodeId, Intake>,
-    /// The followers that will stop, and when they last said so.
+    /// The followers that are about to shut down, with the time at which each last announced it.
     stopping: BTreeMap<NodeId, Moment>,
     own_stop: bool,
 }
@@ -93,7 +97,7 @@ impl Delays {
         self.own_stop || !self.stopping.is_empty()
     }
 
-    /// Call this after `raft` has processed an answer of `from`.
+    /// Updates the lag measurements. Call this after `raft` has processed a response from `from`.
     pub fn note(&mut self, raft: &Raft, from: NodeId, feedback: Feedback, timing: Timing) {
         if self.term != raft.term() {
             *self = Delays { term: raft.term(), own_stop: self.own_stop, ..Delays::default() };
@@ -124,7 +128,8 @@ impl Delays {
 
     fn measure_intake(&mut self, node: NodeId, bytes: u64, saturation: Duration, now: Moment) {
         if self.time_to_store(node) < saturation {
-            // Until the stop is over, the speed stays known. The follower would fall behind again.
+            // Keep the measured throughput while a shutdown is pending, because the follower would
+            // fall behind again without throttling.
             if !self.expects_stop() {
                 self.intakes.remove(&node);
             } else if let Some(intake) = self.intakes.get_mut(&node) {
@@ -141,7 +146,7 @@ impl Delays {
         }
     }
 
-    /// Whether a follower had entries left to apply at its last answer.
+    /// Returns whether any follower reported unapplied entries in its last response.
     pub fn has_backlog(&self) -> bool {
         self.backlogs.values().any(|backlog| !backlog.time.is_zero())
     }
@@ -155,13 +160,14 @@ impl Delays {
         self.rounds.get(&node).map(time).unwrap_or_default()
     }
 
-    /// On the leader: the delay of a follower, if it is behind.
+    /// Returns the lag of follower `node` if it exceeds the limit and this node is the leader.
     pub fn of(&self, raft: &Raft, node: NodeId, timing: Timing) -> Option<Duration> {
         behind(self.time_to_store(node), self.backlogs.get(&node).copied(), timing)
             .filter(|_| self.is_current(raft))
     }
 
-    /// On the leader: the limits that the slowest member of the fastest majority needs.
+    /// Returns the write limits that let the slowest member of the fastest majority keep up.
+    /// Returns `None` if none are needed or this node is not the leader.
     pub fn backpressure(&self, raft: &Raft, timing: Timing) -> Option<Backpressure> {
         if (self.backlogs.is_empty() && !self.expects_stop()) || !self.is_current(raft) {
             return None;
@@ -183,14 +189,16 @@ impl Delays {
     }
 
     fn backlog_of_majority(&self, voters: &BTreeSet<NodeId>, timing: Timing) -> Option<Backlog> {
-        // A follower that receives no entries has no backlog, and is of no help.
+        // Exclude followers that are not receiving entries, because their backlog is empty even
+        // though they do not help the quorum.
         let receiving = voters.iter().filter(|it| self.time_to_store(**it) <= timing.of(MAX_DELAY));
         let mut backlogs: Vec<_> = receiving.map(|it| self.backlogs.get(it).copied()).collect();
         backlogs.sort_unstable();
         backlogs.get(voters.len() / 2).copied().flatten()
     }
 
-    /// The fastest majority without the voters that will stop. Empty if none will, or too many.
+    /// Returns the fastest majority among the voters that are not about to shut down. The result is
+    /// empty if no voter is shutting down or too few would remain.
     fn majority_after_stop(&self, raft: &Raft, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let stops = |node: &NodeId| {
             self.stopping.contains_key(node) || (self.own_stop && *node == raft.node())

@@ -1,4 +1,4 @@
-//! How full the disks of the followers are, by their answers.
+//! Tracks the disk fullness that followers report in their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,12 +33,13 @@ impl DiskReport {
     }
 }
 
-/// For each follower, its answer to the newest request, and when that was sent.
+/// The disk fullness that each follower last reported, with the send time of the request that it
+/// responded to.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace(BTreeMap<NodeId, (Moment, DiskReport)>);
 
 impl DiskSpace {
-    /// `node` reported how full its disk is, in its answer to a request sent at `sent`.
+    /// Records the disk fullness that `node` reported in response to a request sent at `sent`.
     pub fn note(&mut self, node: NodeId, sent: Moment, report: DiskReport) {
         let newest = self.0.entry(node).or_insert((sent, report));
         if newest.0 <= sent {
@@ -74,7 +75,8 @@ impl DiskSpace {
         voters.iter().filter_map(of_majority).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether a majority of each set of voters has ample disk space, by the last answers.
+    /// Returns whether a majority of every voter set has ample disk space, according to the latest
+    /// reports.
     pub fn is_ample(&self, voters: &[BTreeSet<NodeId>], leader: (NodeId, Fullness)) -> bool {
         let is_ample = |node: &&NodeId| match **node == leader.0 {
             true => leader.1 == Fullness::Ample,
@@ -83,13 +85,16 @@ impl DiskSpace {
         voters.iter().all(|set| set.iter().filter(is_ample).count() * 2 > set.len())
     }
 
-    /// Returns the state of the disks that applies to the group as a whole. It is
-    /// [`Fullness::Ample`] while a majority of each set of voters has space for writes that grow the
-    /// stores. Otherwise it is the state of the fullest disk, and at least [`Fullness::Tight`].
-    /// Nodes that have not answered since `since` do not count towards the majority.
+    /// Returns the disk fullness of the group as a whole.
     ///
-    /// Equal disks are full at about the same time. If one disk is full and no other has much space
-    /// left, the group counts as full too. Otherwise that replica would fall behind for good.
+    /// The result is [`Fullness::Ample`] as long as a majority of every voter set has room for
+    /// writes that grow the store. Otherwise, it is the state of the fullest disk, and at least
+    /// [`Fullness::Tight`]. Nodes that have not responded since `since` do not count towards the
+    /// majority.
+    ///
+    /// Disks of equal size fill up at about the same time. If one disk is full and no other has
+    /// much space left, the group is therefore considered full too. Otherwise, that replica would
+    /// fall behind permanently.
     pub fn fullness(
         &self,
         voters: &[BTreeSet<NodeId>],

@@ -1,4 +1,5 @@
-//! The entries of a shard: batches of effects. Commands are never logged.
+//! The log entries of a shard. An entry contains a batch of *effects*, which are the writes that
+//! commands produced. The commands themselves are never logged.
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ pub(crate) type Raft = aryavarth_raft::Raft<Arc<WriteBatch>>;
 pub(crate) type Request = aryavarth_raft::Request<Arc<WriteBatch>>;
 pub(crate) type Write = aryavarth_raft::Write<Arc<WriteBatch>>;
 
-/// Bytes of keys and values that take as long to write or to verify as an effect to apply.
+/// Number of key and value bytes that take about as long to write or verify as one write operation
+/// takes to apply.
 const BYTES_OF_AN_EFFECT: u64 = 4 << 10;
 
-/// How long an entry takes to write or to apply, in effects.
+/// Estimates the cost of writing or applying an entry, in units of one write operation.
 pub(crate) fn work_of(entry: &Entry) -> usize {
     match &entry.payload {
         Payload::Data(batch) => batch.len() + (batch.bytes() / BYTES_OF_AN_EFFECT) as usize,
@@ -25,7 +27,7 @@ pub(crate) fn work_of(entry: &Entry) -> usize {
     }
 }
 
-/// Approximate size of an entry in a message.
+/// Returns the approximate size of an entry in a network message, in bytes.
 pub(crate) fn weight(entry: &Entry) -> u64 {
     match &entry.payload {
         Payload::Data(batch) => 64 + batch.bytes(),

@@ -1,8 +1,11 @@
-//! One table for the idle groups of a node. Their heartbeats touch only this table and their leases.
+//! A table of all idle Raft groups on a node. Heartbeats for these groups only touch this table and
+//! their leases, not the full Raft state.
 //!
 //! # Invariants
-//! - A replica enters and leaves the table under its own lock, which is taken first.
-//! - It leaves before any input, and before it stops. So only the table or the replica sets the lease.
+//! - A replica enters and leaves the table while holding its own lock, which is acquired before the
+//!   table's lock.
+//! - A replica leaves the table before it processes any input and before it stops. At any time, its
+//!   lease is therefore updated by either the table or the replica, but never by both.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,21 +21,23 @@ use crate::raft::lease::SharedLease;
 use crate::raft::state::State;
 use crate::security::identity::NodeId;
 
-/// A time in which all groups of a node stay idle, and no follower fails or returns.
+/// Identifies a period during which all groups on a node remain idle and no follower fails or comes
+/// back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdlePeriod(u64);
 
-/// By follower: the groups that owe it a renewal, with their last entries.
+/// For each follower, the idle groups that need to send it a lease renewal, along with their last
+/// entries.
 pub(crate) type DueRenewals = BTreeMap<NodeId, Vec<(ShardId, EntryId)>>;
 
-/// Cheap to clone.
+/// A cheaply cloneable handle to the table of a node's idle Raft groups.
 #[derive(Clone, Default)]
 pub(crate) struct IdleGroups(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
     groups: BTreeMap<ShardId, (Idle, Arc<SharedLease>)>,
-    /// By the last answer of each follower.
+    /// The disk fullness that each follower last reported.
     disks: BTreeMap<NodeId, DiskReport>,
     period: IdlePeriod,
 }
@@ -62,7 +67,8 @@ impl IdleGroups {
         }
     }
 
-    /// Ticks the idle ones among the sorted `shards`. Returns those that need a tick of their own.
+    /// Ticks the idle groups among `shards`, which must be sorted. Returns the shards that still
+    /// need a full tick.
     pub fn tick(&self, mut shards: Vec<ShardId>, now: Time) -> Vec<ShardId> {
         let mut table = self.0.lock();
         let mut groups = table.groups.iter_mut().peekable();
@@ -73,7 +79,8 @@ impl IdleGroups {
         shards
     }
 
-    /// A follower whose silence is in `notable` ends the period.
+    /// Returns the lease renewals to send to each follower. Starts a new idle period if a follower
+    /// has been silent for a duration within `notable`.
     pub fn due_renewals(&self, now: Time, notable: Range<Duration>) -> DueRenewals {
         let Table { groups, period, disks } = &mut *self.0.lock();
         let mut due = DueRenewals::new();
@@ -89,12 +96,14 @@ impl IdleGroups {
         due
     }
 
-    /// As [`Idle::renew`]; false if the replica is not idle.
+    /// Calls [`Idle::renew`] for `shard`. Returns false if the replica is not idle or rejects the
+    /// renewal.
     pub fn renew(&self, shard: ShardId, renewal: Renewal, now: Time) -> bool {
         self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew(renewal, now))
     }
 
-    /// As [`Idle::renewed`]; false if the replica is not idle.
+    /// Calls [`Idle::renewed`] for a shard and publishes the extended lease. Returns false if the
+    /// replica is not idle or must wake up.
     pub fn renewed(
         &self,
         (shard, last): (ShardId, EntryId),
@@ -113,7 +122,7 @@ impl IdleGroups {
         self.0.lock().disks.insert(node, report);
     }
 
-    /// `None` unless this many groups are idle.
+    /// Returns the current idle period, or `None` unless exactly `groups` groups are idle.
     pub fn period(&self, groups: usize) -> Option<IdlePeriod> {
         let table = self.0.lock();
         (table.groups.len() == groups).then_some(table.period)

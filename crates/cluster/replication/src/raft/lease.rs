@@ -1,8 +1,8 @@
-//! The leader lease: a span of time in which no other node can become leader, so the leader may
-//! answer reads alone.
+//! The leader lease, a period during which no other node can become leader, so that the leader can
+//! serve reads locally.
 //!
-//! It begins with the newest request that a majority has answered. Each command checks the lease
-//! before and after it runs, so it is kept outside of the group's lock.
+//! The lease starts at the send time of the most recent request that a majority has acknowledged.
+//! It is stored outside the group's lock, because every command checks it before and after running.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,26 +14,27 @@ use crate::entry_log::Term;
 use crate::runtime::Moment;
 use crate::signal::Signal;
 
-/// A span of time in which no other node can become leader. Check it before and after a read.
+/// A period during which no other node can become leader. Check that it is valid both before and
+/// after a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The term in which this node leads.
+    /// The term in which this node is the leader.
     pub term: Term,
     pub until: Moment,
 }
 
 impl Lease {
-    /// Whether it has not expired.
+    /// Returns whether the lease has not yet expired.
     pub fn is_valid(&self) -> bool {
         Moment::now() < self.until
     }
 }
 
-/// The newest lease of a group. It may have expired.
+/// A group's most recent lease, which may have expired.
 #[derive(Debug)]
 pub(crate) struct SharedLease {
     newest: RwLock<Option<(Term, Time)>>,
-    /// The length of a lease. The only voter has a new one at any time.
+    /// The lease duration. A sole voter always has this much lease time remaining.
     length: Duration,
     signal: OnceLock<Arc<Signal>>,
 }
@@ -59,9 +60,10 @@ impl SharedLease {
         }
     }
 
-    /// The lease, if it is valid now.
+    /// Returns the lease if it is currently valid.
     pub fn get(&self) -> Option<Lease> {
-        // Locked while the clock is read: if the lease has expired here, it has for `set` too.
+        // Read the clock under the lock, so that a lease seen as expired here is also seen as
+        // expired by the next `set`.
         let newest = self.newest.read();
         let (term, until) = (*newest)?;
         let now = Moment::now();

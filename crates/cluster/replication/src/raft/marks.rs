@@ -1,10 +1,11 @@
-//! Marks: entries without an effect, at which all replicas can look at their records.
+//! Marks are no-op log entries at which every replica pauses, so that all can inspect their records
+//! at the same log position.
 //!
 //! ```text
 //!  each replica expects the mark ─▶ the leader proposes it ─▶ appended: its id is noted ─▶ applied: the applier pauses
 //! ```
 //!
-//! A replica that does not expect a mark applies it like any entry.
+//! A replica that is not expecting a mark applies it like any other entry.
 
 use std::sync::Arc;
 
@@ -19,12 +20,12 @@ use crate::raft::entry::Entry;
 use crate::raft::group::Group;
 use crate::raft::replica::Replica;
 
-/// A random number that identifies a mark.
+/// A random identifier for a no-op log entry at which replicas pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark(pub u64);
 
 impl Mark {
-    /// The effects of its entry: they remove a key that never exists.
+    /// Returns the write batch for the mark's log entry, which deletes a key that never exists.
     pub fn effects(self) -> Arc<WriteBatch> {
         let mut effects = WriteBatch::new();
         effects.remove(self.key());
@@ -36,13 +37,14 @@ impl Mark {
     }
 }
 
-/// The marks that a replica expects.
+/// The marker entries at which a replica has been asked to pause.
 #[derive(Default)]
 pub(crate) struct Marks(Mutex<Vec<Expected>>);
 
 struct Expected {
     key: Vec<u8>,
-    /// `None` until it is appended. It may be truncated later.
+    /// The mark's log entry, or `None` until it is appended. The entry may still be truncated
+    /// later.
     entry: Option<EntryId>,
     reached: oneshot::Sender<(EntryIndex, RecordsLock)>,
 }
@@ -60,14 +62,16 @@ impl Marks {
         }
     }
 
-    /// The end of the entries from `start` to `end` that may be applied together.
+    /// Shortens the range `start..end` so that an apply step stops right after the first expected
+    /// mark, and returns the new end.
     pub fn limit(&self, start: EntryIndex, end: EntryIndex) -> EntryIndex {
         let all = self.0.lock();
         let ends = all.iter().filter_map(|it| Some(it.entry?.index.next()));
         ends.filter(|end| *end > start).fold(end, Ord::min)
     }
 
-    /// Call this when `last` is applied, before the next entry is.
+    /// Notifies the callers waiting for a mark at `last`. Call this after applying `last` and
+    /// before applying the next entry.
     pub fn note_applied(&self, replica: &Replica, last: EntryIndex) {
         let is_passed = |it: &mut Expected| it.entry.is_some_and(|entry| entry.index <= last);
         let passed: Vec<Expected> = self.0.lock().extract_if(.., is_passed).collect();
@@ -82,8 +86,9 @@ impl Marks {
 }
 
 impl Group {
-    /// Expects a mark that is not proposed yet. While the lock in the result is held, the mark is the
-    /// last applied entry. The result may never arrive.
+    /// Registers interest in a mark that has not been proposed yet. The receiver yields the mark's
+    /// index and a lock that keeps it the last applied entry. There is no guarantee that a value
+    /// ever arrives.
     pub fn expect_mark(&self, mark: Mark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
         let (reached, receiver) = oneshot::channel();
         self.replica().marks.0.lock().push(Expected { key: mark.key(), entry: None, reached });

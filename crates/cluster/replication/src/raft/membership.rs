@@ -1,4 +1,4 @@
-//! The members of a group, as bytes on the disk and the wire.
+//! The binary encoding of a group's membership, used both on disk and on the wire.
 //!
 //! ```text
 //!  version u8 = 1
@@ -6,8 +6,9 @@
 //!  sets    u8:   each  voters u16: each  node u64
 //! ```
 //!
-//! All numbers are little-endian. A stable group has one set of voters. During a change of voters
-//! (joint consensus) there are two sets, and both must agree. Members in no set are learners.
+//! All numbers are little-endian. A stable group has one voter set. During a voter change (joint
+//! consensus) there are two, and decisions need a majority of each. Members that are not in any set
+//! are learners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use bytes::{Buf, TryGetError};
 use crate::security::identity::NodeId;
 
 const VERSION: u8 = 1;
-/// The longest configuration that the log accepts.
+/// Maximum size of an encoded configuration in the log, in bytes.
 pub(crate) const MAX_LENGTH: usize = 32 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,14 +1,16 @@
-//! The first entry that some member of a group may still lack.
+//! Tracks the oldest log entry that some member of a group may still need.
 //!
-//! The leader reports it with each request. So all members keep these entries, and the next leader
-//! can send them. It is only advice for purging: a wrong value costs a snapshot, or disk space.
+//! The leader includes this index in every request, so that all members retain those entries and
+//! the next leader can send them. The index is only a hint for purging. A wrong value merely costs
+//! a snapshot or some disk space.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::entry_log::{EntryId, EntryIndex};
 use crate::raft::entry::Raft;
 
-/// The last report of a leader. Until the first one, all entries count as needed.
+/// The oldest needed log index, as last reported by a leader. Until the first report arrives, all
+/// entries are considered needed.
 #[derive(Debug, Default)]
 pub(crate) struct Needed(AtomicU64);
 
@@ -24,7 +26,8 @@ impl Needed {
     }
 }
 
-/// `None` unless this node leads.
+/// Computes the oldest log index that a follower may still need. Returns `None` if this node is not
+/// the leader.
 pub(crate) fn report(raft: &Raft) -> Option<u64> {
     raft.leader().filter(|leader| *leader == raft.node())?;
     let after = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
@@ -32,7 +35,8 @@ pub(crate) fn report(raft: &Raft) -> Option<u64> {
     let purged = raft.log().purged();
     let can_use_log = |matched: &Option<EntryId>| match matched {
         Some(_) => *matched >= purged,
-        // A follower that has not answered this leader may be anywhere before its term.
+        // The log of a follower that has not responded to this leader could end anywhere before the
+        // current term.
         None => purged.is_none_or(|purged| purged.term < raft.term()),
     };
     let needed = followers.map(|node| raft.matched(*node)).filter(can_use_log).map(after);

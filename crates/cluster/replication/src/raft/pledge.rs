@@ -1,14 +1,14 @@
-//! A replica that was removed and added again votes as it would have before.
+//! Ensures that a replica that is removed and later re-added votes as its predecessor would have.
 //!
 //! ```text
 //!  node 3:  voter: votes in term 5, has entries up to 90 ─▶ removed, deletes its log ─▶ learner again, empty
 //!  node 2:  cut off, still treats node 3 as a voter, has entries up to 80 ─ votes? ─▶ refused: 80 < 90
 //! ```
 //!
-//! The new replica lacks the entries that the old one had acknowledged. A candidate that does not
-//! know of the removal still treats it as the old voter. With its vote the candidate could win a
-//! majority of an outdated configuration, and undo committed entries. So the engine keeps a
-//! [`Pledge`] of the old replica: its last vote and its last entry.
+//! The new replica does not have the entries that the old one acknowledged, but a candidate that is
+//! unaware of the removal still treats it as the old voter. With its vote, the candidate could win
+//! a majority of an outdated configuration and roll back committed entries. To prevent this, the
+//! engine retains a [`Pledge`] containing the old replica's last vote and last entry id.
 
 use aryavarth::Pledge;
 use aryavarth_raft::{Body, Choice, Response, Vote};
@@ -17,7 +17,7 @@ use crate::entry_log::{EntryLog, Term};
 use crate::raft::entry::Request;
 use crate::raft::vote;
 
-/// The answer to a request that the old replica would have refused.
+/// Returns a rejection if this node's previous replica of the shard would have rejected `request`.
 pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Response> {
     let Body::Vote { last, .. } = request.body else { return outdated(pledge, request.term) };
     let given = vote::decode(&pledge.vote).unwrap_or_default();
@@ -27,15 +27,15 @@ pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Response> {
     (last < pledge.last).then_some(Response::Refused)
 }
 
-/// The answer to a leader of `term`, if the old replica knew a later term. Otherwise that leader
-/// could reach a majority of an outdated configuration.
+/// Returns a rejection for a leader of `term` if the previous replica had seen a later term.
+/// Otherwise, that leader could gain a majority of an outdated configuration.
 pub(crate) fn outdated(pledge: &Pledge, term: Term) -> Option<Response> {
     let given = vote::decode(&pledge.vote)?;
     (term < given.term).then_some(Response::Outdated(given.term))
 }
 
-/// Called before a replica is removed: passes on the newest vote of all replicas that this node
-/// had.
+/// Carries forward the newest vote cast by any of this node's replicas of the shard. Call this
+/// before removing a replica.
 pub(crate) fn renew(log: &dyn EntryLog) -> aryavarth::Result<()> {
     let state = log.state();
     let own = state.vote.as_deref().and_then(vote::decode);

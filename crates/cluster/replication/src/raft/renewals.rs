@@ -1,7 +1,8 @@
-//! The heartbeats of idle groups: one request names many shards, and its answer has a bit for each.
+//! Batched heartbeats for idle groups. One request lists many shards, and the response contains one
+//! acceptance bit for each.
 //!
-//! Each request is complete in itself, so it may be lost, late or repeated like any heartbeat. After a
-//! refusal, the leader wakes and sends ordinary heartbeats.
+//! Every request is self-contained, so it can be lost, delayed or duplicated like any heartbeat. If
+//! a follower rejects a renewal, the leader wakes up and sends ordinary heartbeats.
 
 use std::time::Duration;
 
@@ -17,12 +18,13 @@ use crate::raft::timing::Timing;
 use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 
-/// Renewals in one request: the bits of the answer.
+/// Maximum number of renewals per request, which is the width of the bitmask in the response.
 const TOGETHER: usize = u64::BITS as usize;
-/// After so many leases, the silence of a follower has passed all limits that a status has.
+/// Number of lease periods after which a follower's silence has passed every threshold that affects
+/// the reported status.
 const NOTABLE_LEASES: u32 = 8;
 
-/// Sends the renewals of a node.
+/// Sends the lease renewals for all idle groups that this node leads.
 #[derive(Clone)]
 pub(crate) struct Renewer {
     node: NodeId,
@@ -96,7 +98,7 @@ impl Renewer {
 }
 
 impl Listener {
-    /// Returns a bit for each renewal that is accepted.
+    /// Processes a batch of lease renewals and returns a bitmask of those that were accepted.
     pub fn renew(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
         let leader = NodeId(request.from);
         let lease = Duration::from_millis(request.lease_ms.into());

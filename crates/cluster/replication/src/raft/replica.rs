@@ -1,9 +1,9 @@
-//! The Raft core of one shard behind a lock. Any thread may pass an input to it.
+//! Wraps the Raft core of one shard in a lock, so that any thread can pass inputs to it.
 //!
 //! # Invariants
-//! - No disk, socket or callback is used while the lock is held.
-//! - The lease and the leadership are published before the lock is released. So they have changed
-//!   before any other node can learn of the change.
+//! - No disk I/O, network I/O or callback runs while the lock is held.
+//! - Changes to the lease and the leadership are published before the lock is released, so they are
+//!   visible locally before any other node can learn of them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,10 +47,10 @@ use crate::snapshot::progress::Transfers;
 use crate::store::NodeStore;
 use crate::watchdog::Watchdog;
 
-/// Called with the answer to the request of a peer. It must not block.
+/// A callback that sends the response to a peer's request. It must not block.
 pub(crate) type Respond = Box<dyn FnOnce(proto::Answer) + Send>;
 
-/// What all replicas of a node share.
+/// The resources shared by all replicas on a node.
 #[derive(Clone)]
 pub(crate) struct NodeContext {
     pub node: NodeId,
@@ -102,24 +102,25 @@ pub(crate) struct Replica {
     pub admission: Admission,
     pub gate: Arc<Gate>,
     pub marks: Marks,
-    /// The promises of earlier replicas on this node.
+    /// The last vote and last entry of this node's earlier replicas of the shard, which still
+    /// restrict how this one votes.
     pub pledge: Pledge,
     pub transfers: Transfers,
     pub needed: Needed,
     pub lease: Arc<SharedLease>,
     pub leadership: watch::Receiver<Leadership>,
-    /// Chooses the next leader. `None` in tests of this crate.
+    /// The handler that chooses the next leader. It is `None` in this crate's tests.
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
     /// Wakes the writer.
     pub to_write: Notify,
     /// Wakes the applier.
     pub to_apply: Notify,
-    /// Held by the writer until it ends.
+    /// Held by the writer task until it exits.
     pub writing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
-    /// What the last heartbeat of a leader has said.
+    /// Whether the leader's last heartbeat reported that this replica is lagging.
     is_behind: AtomicBool,
-    /// Notified after each step.
+    /// Notified after every input to the Raft core.
     changed: Notify,
     pub peers: Peers,
     pub traffic: Arc<TrafficCounter>,
@@ -129,7 +130,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Opens the replica of `shard` in the store. It does nothing until its tasks run.
+    /// Opens the replica of `shard` from the store. The replica is inactive until its tasks are
+    /// started.
     pub fn open(shard: ShardId, context: &NodeContext) -> Result<Arc<Replica>> {
         let log = context.store.log(shard)?;
         let (stored, backlog) = read_stored(log.as_ref())?;
@@ -169,7 +171,8 @@ impl Replica {
         }))
     }
 
-    /// Locks the state, to read it. Inputs to the core need [`step`](Replica::step).
+    /// Locks the replica's state for reading. To pass inputs to the Raft core, use
+    /// [`step`](Replica::step) instead.
     pub fn state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         self.idle.update(self.shard, &mut state);
@@ -182,10 +185,10 @@ impl Replica {
         state
     }
 
-    /// Passes inputs to the core, and performs its outputs.
+    /// Passes inputs to the Raft core and performs the resulting actions.
     ///
     /// # Errors
-    /// [`Error::Stopped`], [`Error::Fenced`].
+    /// Fails if the replica has stopped, for example with [`Error::Stopped`] or [`Error::Fenced`].
     pub fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut State) -> T) -> Result<T> {
         let mut state = self.awake_state();
         if let Some(cause) = &state.stopped {
@@ -221,7 +224,8 @@ impl Replica {
     fn perform(self: &Arc<Self>, actions: Actions) {
         actions.requests.into_iter().for_each(|request| self.send(request));
         let backlog = actions.backlog.map(|mut backlog| {
-            // A replica with a corrupt log is behind, but slower writes would not help it.
+            // A replica with a corrupt log lags behind, but throttling writes would not help it
+            // catch up.
             if self.gate.is_blocked() {
                 backlog.effect_time = Duration::ZERO;
             }
@@ -240,13 +244,13 @@ impl Replica {
         self.changed.notify_waiters();
     }
 
-    /// The connections to a member.
+    /// Returns the connections to the member `node`.
     pub fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
         let members = Arc::clone(self.state().raft.members());
         self.peers.get(node, members.addresses().get(&node)?).ok()
     }
 
-    /// Sends a request, and passes its answer to the core.
+    /// Sends a request to a peer and passes the response to the Raft core when it arrives.
     pub fn send(self: &Arc<Self>, Outgoing { ticket, request }: Outgoing) {
         let (Some(peer), Ok(encoded)) = (self.peer(ticket.to), wire::request(self.shard, &request))
         else {
@@ -271,7 +275,8 @@ impl Replica {
         link.send(proto::Request { first_needed, behind, ..encoded }, Box::new(on_answer));
     }
 
-    /// Takes from a request what is not for the core.
+    /// Records the hints that the leader piggybacks on a request: the oldest needed entry, and
+    /// whether this replica is lagging.
     pub fn note_reports(&self, request: &proto::Request) {
         self.needed.note_report(request.first_needed);
         if matches!(request.body, Some(proto::request::Body::Heartbeat(_))) {
@@ -283,7 +288,8 @@ impl Replica {
         self.is_behind.load(Ordering::Relaxed)
     }
 
-    /// The request had so many `bytes` of entries.
+    /// Processes the response to a request that carried `bytes` bytes of entries. `received` is
+    /// `None` if the request failed.
     fn note_answer(self: &Arc<Self>, ticket: Ticket, bytes: u64, received: Option<proto::Answer>) {
         let answer = received.as_ref().map_or(Response::Refused, wire::to_answer);
         #[cfg(feature = "simulation")]
@@ -307,7 +313,7 @@ impl Replica {
         });
     }
 
-    /// Processes the request of a peer.
+    /// Processes a request from a peer and calls `respond` with the result.
     pub fn receive(self: &Arc<Self>, request: Request, respond: Respond) {
         let respond: Respond = match &request.body {
             Body::Append { entries, .. } => {
@@ -331,13 +337,13 @@ impl Replica {
             received.unwrap_or(Response::Refused)
         });
         self.report_contradiction(answer);
-        // The core has not seen the request.
+        // If the callback is still here, the request was rejected before it reached the Raft core.
         if let Some(respond) = respond {
             respond(wire::answer(answer, DiskReport::of(&*self.store)));
         }
     }
 
-    /// Accepts a renewal and becomes idle, or returns false.
+    /// Tries to accept a lease renewal and become idle. Returns whether the renewal was accepted.
     pub fn renew(self: &Arc<Self>, renewal: Renewal) -> bool {
         let accepted = self.step(|state| {
             state.becomes_idle = state.raft.idle_follower(renewal);
@@ -345,26 +351,28 @@ impl Replica {
         });
         let accepted = accepted.unwrap_or(false);
         if accepted {
-            // It has applied all entries, and gets no more heartbeats of its own.
+            // An idle replica has applied all entries, and no longer receives the heartbeats that
+            // would clear this flag.
             self.is_behind.store(false, Ordering::Relaxed);
         }
         accepted
     }
 
-    /// Notifies the node if this answer says that a leader contradicts a committed entry.
+    /// Notifies the peer handler if `answer` indicates that the leader's log conflicts with a
+    /// committed entry.
     pub fn report_contradiction(&self, answer: Response) {
         if let (Response::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
             handler.note_contradiction(self.shard, entry);
         }
     }
 
-    /// Waits until `found` returns a value.
+    /// Waits until `found` returns a value for the current Raft state.
     ///
     /// # Errors
-    /// [`Error::Stopped`], [`Error::Fenced`].
+    /// Fails if the replica has stopped, for example with [`Error::Stopped`] or [`Error::Fenced`].
     pub async fn wait<T>(&self, found: impl Fn(&Raft) -> Option<T>) -> Result<T> {
         loop {
-            // From here on no notification is missed.
+            // Register for notifications before checking the state, so that none is missed.
             let changed = self.changed.notified();
             {
                 let state = self.state();
@@ -379,7 +387,7 @@ impl Replica {
         }
     }
 
-    /// As [`wait`](Replica::wait), or [`Error::Timeout`].
+    /// Waits like [`wait`](Replica::wait), but fails with [`Error::Timeout`] after `within`.
     pub async fn wait_within<T>(
         &self,
         within: Duration,
@@ -397,7 +405,8 @@ impl Replica {
         });
     }
 
-    /// Stops the replica. Proposals without an answer have an unknown outcome. Its tasks end soon.
+    /// Stops the replica without waiting for its tasks to exit. Pending proposals fail with an
+    /// unknown outcome.
     pub fn halt(self: &Arc<Self>, cause: Error) {
         let actions = {
             let mut state = self.awake_state();
@@ -411,7 +420,7 @@ impl Replica {
         self.perform(actions);
     }
 
-    /// Stops the replica, and waits until it writes nothing any more.
+    /// Stops the replica and waits until it has finished writing.
     pub async fn stop(self: &Arc<Self>) {
         self.halt(Error::Stopped);
         drop(self.writing.lock().await);
@@ -419,7 +428,7 @@ impl Replica {
     }
 }
 
-/// Stops a replica when one of its tasks ends, also by a panic.
+/// A guard that stops the replica when one of its tasks exits or panics.
 pub(crate) struct HaltOnDrop(pub Arc<Replica>);
 
 impl Drop for HaltOnDrop {

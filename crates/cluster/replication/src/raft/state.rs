@@ -1,4 +1,5 @@
-//! What the lock of a replica protects: the Raft core, and everything that waits for it.
+//! The state protected by a replica's lock: the Raft core, and the proposals and responses that are
+//! waiting on it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::raft::status::{self, Leadership, Role};
 use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::Moment;
 
-/// Called with the outcome of a proposal.
+/// A callback that receives the outcome of a proposal.
 pub(crate) type Done = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
 
 pub(crate) const STOPPED_EARLY: Error =
@@ -34,19 +35,20 @@ const STALLED_CAMPAIGN_DELAY: Timeout = Timeout::from_secs(5);
 
 pub(crate) struct State {
     pub raft: Raft,
-    /// Why the replica has stopped. The core gets no input after that.
+    /// The reason why the replica has stopped, if it has. The Raft core receives no further input
+    /// once this is set.
     pub stopped: Option<Error>,
-    /// The writes that the writer has not taken yet.
+    /// Log writes that the writer task has not picked up yet.
     pub writes: Vec<Write>,
-    /// The last committed entry that is in the log.
+    /// The last committed entry that has been written to the log and can therefore be applied.
     pub to_apply: Option<EntryId>,
-    /// The last chain of which a proposal was refused.
+    /// The most recent proposal chain in which a proposal was rejected.
     pub broken_chain: Option<Chain>,
     pub watched: Option<Unwritten>,
     pub disk_space: DiskSpace,
     pub backlog: BacklogMeter,
     pub delays: Delays,
-    /// When the writes that the writer is performing count as stalled.
+    /// The time after which the writer task's current writes are considered stalled.
     pub write_deadline: Option<Moment>,
     /// Whether the [watchdog](crate::watchdog) reported a stall when the current step began.
     pub is_stalled: bool,
@@ -54,25 +56,25 @@ pub(crate) struct State {
     pub could_not_commit: bool,
     /// Whether the replica is in the [table of idle groups](crate::raft::idle).
     pub is_idle: bool,
-    /// Set by a step after which the replica enters that table.
+    /// Set during a step to move the replica into the table of idle groups when the step finishes.
     pub becomes_idle: Option<Idle>,
-    /// The last entry and the first needed one at the last heartbeat.
+    /// The last entry and the oldest needed index, as announced in the previous heartbeat.
     announced: (Option<EntryId>, Option<u64>),
     watchers: Option<watch::Sender<Leadership>>,
-    /// Answers that wait for a sync.
+    /// Responses that are held back until a sync completes.
     held: Vec<(Reply, Respond)>,
-    /// Proposals without an outcome, in the order of their entries.
+    /// Proposals that are waiting for their outcome, in log order.
     pending: VecDeque<(EntryId, Done)>,
-    /// Proposals that have an outcome.
+    /// Finished proposals whose callbacks have not been invoked yet.
     outcomes: Vec<(Done, Result<EntryIndex>)>,
 }
 
-/// What is left to do once the lock is released.
+/// The work to perform after the replica's lock has been released.
 #[derive(Default)]
 pub(crate) struct Actions {
     pub requests: Vec<Outgoing>,
     pub answers: Vec<(Response, Respond)>,
-    /// What the answers report.
+    /// The apply backlog to report in the responses.
     pub backlog: Option<Backlog>,
     pub stopping: bool,
     pub outcomes: Vec<(Done, Result<EntryIndex>)>,
@@ -108,7 +110,8 @@ impl State {
         self.held.push((reply, respond));
     }
 
-    /// Calls `done` once the proposed entry is applied here, or at once if it was refused.
+    /// Calls `done` once the proposed entry has been applied locally, or immediately if the
+    /// proposal was rejected.
     pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: Done) {
         match proposed {
             Ok(id) => {
@@ -120,7 +123,7 @@ impl State {
         }
     }
 
-    /// The error for a call that the core has refused.
+    /// Converts a rejection from the Raft core into this crate's error type.
     pub fn error(&self, refusal: aryavarth_raft::Error) -> Error {
         match refusal {
             aryavarth_raft::Error::NotLeader => {
@@ -132,8 +135,8 @@ impl State {
         }
     }
 
-    /// Acts on timeouts. A leader whose writes are stalled resigns: it sends no entries, and its
-    /// heartbeats would prevent an election.
+    /// Handles expired timeouts. A leader whose disk writes are stalled steps down, because it
+    /// cannot send entries and its heartbeats would prevent an election.
     pub fn tick(&mut self, shard: ShardId, now: Moment, timing: Timing) {
         if self.write_deadline.is_some_and(|deadline| now > deadline)
             && self.role() == Role::Leader
@@ -149,7 +152,7 @@ impl State {
         }
     }
 
-    /// Returns when the next timeout ends.
+    /// Returns the time at which the next timeout expires.
     pub fn deadline(&self, timing: Timing) -> Moment {
         Moment::from(self.raft.deadline() + self.campaign_delay(timing))
     }
@@ -161,8 +164,9 @@ impl State {
         if yields { timing.of(STALLED_CAMPAIGN_DELAY) } else { Duration::ZERO }
     }
 
-    /// On the leader: sends heartbeats, or becomes idle if they would say nothing new. A stalled leader
-    /// stays awake, because it finds its successor by the answers.
+    /// Sends the leader's heartbeats, or makes the group idle if they would carry no new
+    /// information. A stalled leader stays awake, because it uses the responses to find a
+    /// successor.
     pub fn heartbeat(&mut self) {
         let news = (self.raft.log().last(), needed::report(&self.raft));
         if std::mem::replace(&mut self.announced, news) == news
@@ -176,7 +180,7 @@ impl State {
         }
     }
 
-    /// The entries up to `index` are applied.
+    /// Records that the entries up to `index` have been applied, and completes their proposals.
     pub fn applied(&mut self, index: EntryIndex) {
         let committed = self.raft.last_committed().map(|id| id.index);
         assert!(Some(index) <= committed, "only committed entries are applied");
@@ -186,7 +190,7 @@ impl State {
         self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
     }
 
-    /// A snapshot has replaced the log.
+    /// Records that a snapshot has replaced the log, and fails all pending proposals.
     pub fn installed(&mut self, base: EntryId, members: Membership) {
         self.raft.installed(base, members);
         self.backlog = BacklogMeter::default();
@@ -207,14 +211,15 @@ impl State {
         Leadership { term, role: self.role(), leader, ready: self.is_ready() }
     }
 
-    /// A channel for the leadership. It replaces any earlier one.
+    /// Creates the channel on which leadership changes are published, replacing any previous one.
     pub fn watch_leadership(&mut self) -> watch::Receiver<Leadership> {
         let (sender, receiver) = watch::channel(self.leadership());
         self.watchers = Some(sender);
         receiver
     }
 
-    /// Notifies the watchers if the leadership has changed. Closes their channel after a stop.
+    /// Notifies the watchers if the leadership has changed, and closes their channel if the replica
+    /// has stopped.
     pub fn publish_leadership(&mut self) {
         if let Some(watchers) =
             self.watchers.as_ref().filter(|it| !self.has_leadership(&it.borrow()))
@@ -225,7 +230,7 @@ impl State {
         self.watchers.take_if(|_| self.stopped.is_some());
     }
 
-    /// Whether [`leadership`](State::leadership) would return `known`. Allocates nothing.
+    /// Returns whether [`leadership`](State::leadership) would return `known`, without allocating.
     fn has_leadership(&self, known: &Leadership) -> bool {
         let addresses = self.raft.members().addresses();
         let leader = self.raft.leader().map(|node| (node, addresses.get(&node)));
@@ -237,7 +242,7 @@ impl State {
         if self.stopped.is_some() { Role::Stopped } else { self.raft.role().into() }
     }
 
-    /// Whether this node leads and has applied all entries of earlier leaders.
+    /// Returns whether this node is the leader and has applied all entries from earlier terms.
     pub fn is_ready(&self) -> bool {
         #[cfg(feature = "simulation")]
         if aryavarth::planted::is_planted(aryavarth::planted::Planted::ReadBeforeReady) {
@@ -246,7 +251,8 @@ impl State {
         self.stopped.is_none() && self.raft.is_ready()
     }
 
-    /// Takes the outputs of the core. Writes are left for the writer.
+    /// Drains the outputs of the Raft core. Log writes are queued for the writer task, and the
+    /// other actions are returned.
     pub fn take_actions(&mut self, shard: ShardId) -> Actions {
         assert!(self.stopped.is_none(), "the core gets no input after a stop");
         let mut requests = Vec::new();
@@ -267,7 +273,8 @@ impl State {
                     self.could_not_commit |= obstacle == Obstacle::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
-                // The follower may have voted, or acknowledged entries that no other node has.
+                // This is serious, because the follower may have forgotten a vote or lost entries
+                // that no other node has.
                 Output::Lost { follower, entry } => tracing::error!(
                     "node {follower} lost acknowledged log entries ({}, entry {}): its disk was probably \
                      restored from an older copy, and writes may be lost. Never restore a node's directory: move it away \
@@ -277,7 +284,8 @@ impl State {
                 ),
             }
         }
-        // The next leader may commit the other entries, but this node may never learn of it.
+        // Fail uncommitted proposals with an unknown outcome. The next leader may still commit
+        // them, but this node might never find out.
         if self.role() != Role::Leader {
             let kept = self.pending.iter().rfind(|(id, _)| self.raft.is_committed(*id));
             self.fail_pending_after(kept.map(|(id, _)| *id), &DEPOSED);
@@ -295,7 +303,7 @@ impl State {
         }
     }
 
-    /// Stops for good, and fails everything that waits.
+    /// Stops the replica permanently, failing all pending proposals and held responses.
     pub fn stop(&mut self, cause: Error) -> Actions {
         self.stopped.get_or_insert(cause);
         self.fail_pending_after(None, &STOPPED_EARLY);
@@ -314,7 +322,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// Node 1, elected by all of `voters` nodes.
+    /// Returns node 1 as the elected leader of a group with `voters` voters.
     fn leader(voters: u64, now: Moment) -> State {
         let log = Log::new(None, None);
         let stored = Stored {

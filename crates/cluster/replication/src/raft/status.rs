@@ -11,7 +11,7 @@ use crate::snapshot::progress::SnapshotProgress;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It receives entries and does not vote.
+    /// A member that receives entries but does not vote.
     Learner,
     Follower,
     Candidate,
@@ -21,13 +21,13 @@ pub enum Role {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// The newest term that this node knows.
+    /// The highest term that this node has seen.
     pub term: Term,
     pub role: Role,
-    /// The term's leader.
+    /// The leader of the current term, if known.
     pub leader: Option<Leader>,
-    /// Whether this node leads and has applied all entries of earlier leaders, so that it can
-    /// answer reads.
+    /// Whether this node is the leader and has applied all entries from earlier terms, so that it
+    /// can serve reads.
     pub ready: bool,
 }
 
@@ -42,14 +42,16 @@ pub struct MemberStatus {
     pub node: NodeId,
     pub address: String,
     pub role: MemberRole,
-    /// On the leader: the last entry that is known to be equal in the member's log.
+    /// The last entry at which the member's log is known to match the leader's. Only set on the
+    /// leader.
     pub matched: Option<EntryIndex>,
-    /// On the leader: for how long the member has not answered, or has answered only heartbeats.
+    /// How long the member has not responded, or has responded only to heartbeats. Only set on the
+    /// leader.
     pub silent_for: Option<Duration>,
-    /// On the leader: how long the member needs to receive and apply the committed entries, if that is
-    /// too long for it to replace another replica.
+    /// The time that the member needs to receive and apply all committed entries, if this lag is
+    /// too large for it to replace another replica. Only set on the leader.
     pub behind: Option<Duration>,
-    /// On the leader: the snapshot that is being sent to the member.
+    /// The progress of the snapshot being sent to the member, if any. Only set on the leader.
     pub snapshot: Option<SnapshotProgress>,
 }
 
@@ -65,32 +67,33 @@ pub struct GroupStatus {
     pub purged: Option<EntryId>,
     /// The entry with the last committed configuration.
     pub config: Option<EntryId>,
-    /// Whether a membership change is running.
+    /// Whether a membership change is in progress.
     pub changing: bool,
     pub members: Vec<MemberStatus>,
 }
 
 impl GroupStatus {
-    /// The number of entries in the log of this node.
+    /// Returns the number of entries retained in this node's log.
     pub fn held(&self) -> u64 {
         let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
         next(self.last).saturating_sub(next(self.purged.map(|purged| purged.index)))
     }
 
-    /// On the leader: the number of entries that a member is not known to have.
+    /// Returns the number of entries that `member` is not known to have stored. Only meaningful on
+    /// the leader.
     pub fn lag_of(&self, member: &MemberStatus) -> u64 {
         let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
         next(self.last).saturating_sub(next(member.matched))
     }
 
-    /// The number of committed entries that this node has not applied yet.
+    /// Returns the number of committed entries that this node has not applied yet.
     pub fn lag(&self) -> u64 {
         let next = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
         next(self.committed).saturating_sub(next(self.applied))
     }
 }
 
-/// The leader that `raft` knows.
+/// Returns the id and address of the leader known to `raft`.
 pub(crate) fn leader(raft: &Raft) -> Option<Leader> {
     let node = raft.leader()?;
     Some(Leader { node, address: raft.members().addresses().get(&node).cloned() })

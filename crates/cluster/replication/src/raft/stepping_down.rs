@@ -1,14 +1,16 @@
-//! A leader steps down if it is stalled, or if its log is corrupt.
+//! Makes a leader step down if it is stalled or its log is corrupt.
 //!
 //! # A stalled leader
 //!
-//! While the [watchdog](crate::watchdog) reports a stall, the leader transfers each group to the first
-//! healthy voter that answers it. If the transfer does not complete, as when the leader cannot sync its last
-//! entries, it resigns and the others hold an election. This needs only the lock of the replica and the
-//! threads that send heartbeats. If those are stuck too, the heartbeats stop, which also causes an election.
+//! While the [watchdog](crate::watchdog) reports a stall, the leader transfers each group to the
+//! first healthy voter that responds. If the transfer does not complete, for example because the
+//! leader cannot sync its last entries, the leader resigns and the others hold an election. This
+//! mechanism depends only on the replica's lock and the threads that send heartbeats. If those are
+//! stuck too, the heartbeats stop, which also triggers an election.
 //!
-//! A leader stays if no follower is healthy, as when all nodes share one storage system that hangs. An
-//! election would not help then, and would interrupt the reads that the leader can still answer.
+//! The leader keeps its role if no follower is healthy, as when all nodes share a storage system
+//! that hangs. An election would not help in that case, and would interrupt the reads that the
+//! leader can still serve.
 //!
 //! # A corrupt log
 //!
@@ -17,11 +19,13 @@
 //!  an entry cannot be read for a follower ─▶ steps down ─▶ purges all applied entries
 //! ```
 //!
-//! Writes after an entry that cannot be applied would never be answered. The node may still win an
-//! election, if only it has all entries. Then it leads long enough to send them to the others.
+//! If a leader cannot apply an entry, subsequent writes would never get a reply, so it steps down.
+//! The node can still win an election if it is the only one with all entries. It then leads just
+//! long enough to send them to the others.
 //!
-//! A leader that cannot read an entry steps down, because the next leader may have a good copy.
-//! After the purge, this node sends a snapshot to any follower that needs the entry.
+//! A leader that cannot read an entry also steps down, because the next leader may have an intact
+//! copy. It then purges its log, so that if it leads again, it sends a snapshot to any follower
+//! that needs the entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +51,7 @@ use crate::watchdog::{Activity, Watchdog};
 /// Interval between attempts to step down.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the ticker does for the watchdog at each heartbeat.
+/// The watchdog check that the ticker runs at every heartbeat interval.
 pub(crate) struct StallCheck {
     watchdog: Arc<Watchdog>,
     ticks: Arc<Progress>,
@@ -65,8 +69,9 @@ impl StallCheck {
         }
     }
 
-    /// Proves that the ticker runs, asks the syncer to do the same, and updates the verdict. During a
-    /// stall, returns the shards that this node leads, which must send heartbeats even if they are idle.
+    /// Reports the ticker's progress, pings the sync thread, and re-evaluates the watchdog. During
+    /// a stall, returns the shards that this node leads, because they must send full heartbeats
+    /// even if they are idle.
     pub fn run(&self) -> Vec<ShardId> {
         self.ticks.advance();
         self.syncer.ping();
@@ -80,8 +85,8 @@ impl StallCheck {
     }
 }
 
-/// Begins a transfer to `follower` if this node is a stalled leader, and `answer` shows that the follower
-/// would do better.
+/// Starts a leadership transfer to `follower` if this node is a stalled leader and `answer` shows
+/// that the follower is healthy.
 pub(crate) fn hand_over_if_stalled(
     state: &mut State,
     replica: &Replica,
@@ -91,13 +96,14 @@ pub(crate) fn hand_over_if_stalled(
     if !state.is_stalled {
         return;
     }
-    // The only timeout of a leader is that of a running transfer.
+    // A leader only has a deadline while a transfer is already in progress.
     let may_transfer = state.raft.deadline() == Time::NEVER;
     let is_healthy = !answer.stalling
         && !answer.stopping
         && wire::to_fullness(answer) < Fullness::Full
         && state.delays.of(&state.raft, follower, replica.timing).is_none();
-    // The core refuses unless this node leads and the follower is a voter.
+    // The Raft core rejects the transfer unless this node is the leader and the follower is a
+    // voter.
     if may_transfer && is_healthy && state.raft.transfer(follower, OnTimeout::Resign).is_ok() {
         let group = group_name(replica.shard);
         tracing::warn!("{group}: this node is stalled, and steps down for node {follower}");
@@ -120,7 +126,7 @@ pub(crate) async fn step_down_while_blocked(group: Group) {
 
 /// Steps down and purges the log, because a follower needs entries that cannot be read.
 pub(crate) async fn purge_corrupt_entries(group: Group) {
-    // The only voter continues to lead: no other node has the entries.
+    // A sole voter remains the leader, because no other node has the entries.
     if !group.is_only_voter() {
         step_down(&group).await;
         let _ = group.replica().step(|state| state.raft.resign());

@@ -1,7 +1,8 @@
-//! One timer for all groups of a node.
+//! A single timer that drives all Raft groups on a node.
 //!
-//! All leaders send their heartbeats at the same moment, so one message carries all heartbeats to a
-//! peer, and one message their answers. Between heartbeats, only groups that are due get a tick.
+//! All leaders send their heartbeats at the same time, so that one message can carry all heartbeats
+//! to a peer and another all of its responses. Between heartbeats, only groups with pending work or
+//! an expired timeout are ticked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,19 +16,19 @@ use crate::raft::renewals::Renewer;
 use crate::raft::stepping_down::StallCheck;
 use crate::runtime::{self, Moment};
 
-/// Cheap to clone.
+/// A cheaply cloneable handle to the timer that drives all Raft groups on a node.
 #[derive(Clone, Default)]
 pub(crate) struct Ticker(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     soon: Mutex<BTreeSet<ShardId>>,
-    /// Notified when `soon` gets its first shard.
+    /// Wakes the ticker when `soon` becomes non-empty.
     wanted_soon: Notify,
 }
 
 impl Ticker {
-    /// Asks for a tick within the delay of a commit update.
+    /// Schedules a tick for `shard` within the maximum delay for commit updates.
     pub fn tick_soon(&self, shard: ShardId) {
         let mut soon = self.0.soon.lock();
         if soon.insert(shard) && soon.len() == 1 {
@@ -35,7 +36,7 @@ impl Ticker {
         }
     }
 
-    /// Runs until the node stops.
+    /// Runs the timer loop until the node stops.
     pub async fn run(
         self,
         renewer: Renewer,
@@ -46,7 +47,7 @@ impl Ticker {
         let interval = Duration::from_millis(timing.heartbeat);
         let mut heartbeat_at = Moment::now() + interval;
         let mut tick_at = heartbeat_at;
-        // The timeouts that end before the next heartbeat.
+        // The group timeouts that expire before the next heartbeat.
         let mut deadlines: Vec<(Moment, ShardId)> = Vec::new();
         loop {
             tokio::select! {

@@ -1,4 +1,5 @@
-//! Election timeout, heartbeat interval, lease, and the timeouts of connections.
+//! Timing parameters: the election timeout, heartbeat interval, lease duration and connection
+//! timeouts.
 //!
 //! ```text
 //!  leader fails         lease expires         election timeout              new leader
@@ -11,7 +12,8 @@ use aryavarth_raft::Timeouts;
 
 use crate::error::{Error, Result};
 
-/// A time that depends on other nodes, at the default `cluster-timeout`. [`Timing::of`] scales it.
+/// A timeout for an operation that involves other nodes, specified for the default
+/// `cluster-timeout`. [`Timing::of`] scales it to the configured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeout(Duration);
 
@@ -27,39 +29,42 @@ impl Timeout {
     }
 }
 
-/// Times in milliseconds.
+/// The timing parameters of a node, all in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The setting `cluster-timeout`: how long one second of a [`Timeout`] lasts.
+    /// The `cluster-timeout` setting in milliseconds, which is the actual duration of one nominal
+    /// second of a [`Timeout`].
     pub unit: u32,
-    /// Interval between the heartbeats of a leader.
+    /// Interval between a leader's heartbeats, in milliseconds.
     pub heartbeat: u64,
-    /// Minimum election timeout: how long a follower waits for its leader before it campaigns. More
-    /// than two heartbeats.
+    /// Minimum election timeout, which is how long a follower waits for its leader before it
+    /// campaigns. It must exceed two heartbeat intervals.
     pub election_min: u64,
-    /// Maximum election timeout. Also the length of the leader lease.
+    /// Maximum election timeout, which is also the duration of the leader lease.
     pub election_max: u64,
-    /// If set, followers do not wait for the election timeout after the lease: they campaign in a
-    /// fixed order, this far apart.
+    /// If set, followers skip the random election timeout when the lease expires. They instead
+    /// campaign in a fixed order, this many milliseconds apart.
     pub turn: Option<u64>,
-    /// How long a peer may be silent while requests wait, before its connection is replaced. Also
-    /// how long a write to the log may take, before a leader resigns.
+    /// How long a peer may be silent with requests in flight before its connection is replaced. A
+    /// leader also steps down if a log write takes longer than this.
     pub append: u64,
     /// Maximum time without progress while a snapshot is sent.
     pub snapshot_idle: u64,
-    /// Timeout for the TCP connection to a peer.
+    /// Timeout for establishing a TCP connection to a peer.
     pub connect: u64,
 }
 
 impl Default for Timing {
-    /// For disks that sync in some milliseconds. A failed leader is replaced within 2 seconds.
+    /// Returns timing suited to disks that sync within a few milliseconds. A failed leader is
+    /// replaced within 2 seconds.
     fn default() -> Timing {
         Timing::scaled_to(Duration::from_secs(1))
     }
 }
 
 impl Timing {
-    /// The times for this `cluster-timeout`. They permit round trips of half its length.
+    /// Returns the timing for the given `cluster-timeout`, which tolerates round trips of up to
+    /// half that duration.
     pub fn scaled_to(cluster_timeout: Duration) -> Timing {
         let unit = u32::try_from(cluster_timeout.as_millis()).unwrap_or(u32::MAX);
         let scaled = |millis: u64| millis * u64::from(unit) / 1_000;
@@ -75,18 +80,18 @@ impl Timing {
         }
     }
 
-    /// The length of a timeout on this node.
+    /// Scales a nominal timeout to this node's `cluster-timeout`.
     pub fn of(self, Timeout(span): Timeout) -> Duration {
         span.checked_mul(self.unit).map_or(Duration::MAX, |scaled| scaled / 1_000)
     }
 
-    /// Timeout for the first answer on a new connection, which takes four round trips: TCP, TLS, the
-    /// proof of the secret, and the request.
+    /// Returns the timeout for the first response on a new connection. This takes four round trips:
+    /// TCP, TLS, authentication and the request itself.
     pub(crate) fn handshake(self) -> Duration {
         self.of(Timeout::from_secs(5))
     }
 
-    /// For tests on one machine.
+    /// Returns short timeouts for tests that run on a single machine.
     pub fn quick() -> Timing {
         Timing {
             unit: 1_000,
@@ -100,14 +105,15 @@ impl Timing {
         }
     }
 
-    /// The same times, but a failed leader is replaced soon after its lease has ended. A leader that
-    /// only stalls for that long is replaced too.
+    /// Returns a copy of this timing in which a failed leader is replaced soon after its lease
+    /// expires. As a trade-off, a leader that merely stalls for that long is replaced too.
     #[must_use]
     pub fn with_prompt_elections(self) -> Timing {
         Timing { turn: Some(self.heartbeat / 2), ..self }
     }
 
-    /// How long a follower votes for no other node after the last message from its leader.
+    /// Returns how long a follower refuses to vote for another node after the last message from its
+    /// leader.
     pub(crate) fn lease(self) -> Duration {
         Duration::from_millis(self.election_max)
     }
@@ -116,7 +122,7 @@ impl Timing {
         Duration::from_millis(self.append)
     }
 
-    /// Maximum delay of a commit update if no entry follows.
+    /// Returns how long a commit update may be delayed when there is no new entry to carry it.
     pub(crate) fn commit_update_delay(self) -> Duration {
         Duration::from_millis((self.heartbeat / 8).max(1))
     }
@@ -130,8 +136,10 @@ impl Timing {
         }
     }
 
+    /// Validates the timing parameters.
+    ///
     /// # Errors
-    /// If the times contradict each other.
+    /// Fails if the parameters are inconsistent with each other.
     pub(crate) fn check(self) -> Result<()> {
         let wrong = |why: &str| Err(Error::Timing(why.to_owned()));
         if self.heartbeat == 0 || self.election_min <= 2 * self.heartbeat {

@@ -1,4 +1,4 @@
-//! A vote, as bytes on the disk.
+//! The on-disk encoding of a Raft vote.
 //!
 //! ```text
 //!  byte   0        1 … 8    9 … 16          17                              18 … 21

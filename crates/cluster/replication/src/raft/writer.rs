@@ -1,13 +1,14 @@
-//! The task that performs the writes of a replica in order, and then sends entries to followers.
+//! The task that performs a replica's log writes in order and then sends entries to its followers.
 //!
 //! ```text
 //!  append ──▶ the log: readable ──▶ the syncer: durable ──▶ the core is notified
 //!        └──▶ the cache ──▶ followers
 //! ```
 //!
-//! All shards share one log and the syncer completes in order, so no write is durable before an
-//! earlier one. Proposals that arrive while the task works share the next request to a follower.
-//! Entries that have left the cache are read on other threads, so no write waits for them.
+//! All shards share one log and the sync thread completes requests in order, so a write never
+//! becomes durable before an earlier one. Proposals that arrive while the task is busy are batched
+//! into the next request to each follower. Entries that have been evicted from the cache are read
+//! on other threads, so that writes do not wait for them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -36,18 +37,20 @@ use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
 use crate::snapshot::sender::send_snapshot;
 
-/// Approximate size of the entries in one request.
+/// Approximate maximum size of the entries in one append request, in bytes.
 const REQUEST_BYTES: u64 = 1 << 20;
 /// Maximum number of entries in one request.
 const REQUEST_ENTRIES: u64 = 1024;
-/// Maximum work, in effects, that is written or encoded on a thread that serves other groups.
+/// Maximum amount of work, measured in write operations, to write or encode inline on a thread that
+/// also serves other groups.
 const INLINE_WORK: usize = 4096;
-/// Maximum wait of a follower for its compaction. Its answers wait too, and they renew the lease.
+/// Maximum time for which a follower delays appends to let compaction catch up. This must be short,
+/// because it also delays the responses that renew the lease.
 const MAX_COMPACTION_WAIT: Timeout = Timeout::from_millis(100);
-/// How often it checks meanwhile.
+/// Polling interval while a follower waits for compaction to catch up.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Entries from the log, for a follower.
+/// The result of reading entries from the log on behalf of a follower.
 struct LogRead {
     to: NodeId,
     delivery: Delivery,
@@ -64,7 +67,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts the task. It ends when the replica stops.
+    /// Spawns the writer task, which exits when the replica stops.
     pub fn start(replica: &Arc<Replica>, syncer: Syncer) {
         let writing =
             Arc::clone(&replica.writing).try_lock_owned().expect("a replica has one writer");
@@ -89,7 +92,8 @@ impl Writer {
         let mut reads = FuturesUnordered::new();
         loop {
             {
-                // Both under one lock: the entries to deliver exist after these writes.
+                // Take the writes and the deliveries under the same lock, so that every entry to
+                // deliver exists once these writes are done.
                 let mut state = self.replica.state();
                 if state.stopped.is_some() {
                     return Ok(());
@@ -115,8 +119,9 @@ impl Writer {
         }
     }
 
-    /// A follower whose compaction is behind stores entries later, as with a slow disk. That slows the
-    /// clients if a majority needs this follower. A leader slows its clients itself.
+    /// Delays a follower's appends while its compaction is behind, as a slow disk would. This slows
+    /// clients down if the quorum depends on this follower. A leader does not wait here, because it
+    /// throttles its clients directly.
     async fn wait_for_compaction(&self, writes: &[Write]) {
         let replica = &*self.replica;
         let is_slowed =
@@ -129,7 +134,7 @@ impl Writer {
         }
     }
 
-    /// When these writes count as stalled.
+    /// Returns the time after which `writes` are considered stalled.
     fn deadline(&self, writes: &[Write]) -> Moment {
         let bytes = |write: &Write| match write {
             Write::Append(entries) => entries.iter().map(weight).sum(),
@@ -174,7 +179,7 @@ impl Writer {
         };
         let entries = match work {
             ..=INLINE_WORK if self.replica.store.fullness() < Fullness::Tight => write()?,
-            // On a full disk, an append waits for compaction.
+            // On a nearly full disk, the append may block while it waits for compaction.
             ..=INLINE_WORK => in_place(write)?,
             _ => runtime::blocking(write).await.map_err(fenced)??,
         };
@@ -199,7 +204,8 @@ impl Writer {
         });
     }
 
-    /// Sends what a follower needs, or returns the read that must finish first.
+    /// Sends entries or a snapshot to a follower. If the entries are not cached, returns a future
+    /// that reads them from the log instead.
     fn deliver(&mut self, delivery: Delivery) -> Result<Option<BoxFuture<'static, LogRead>>> {
         let (to, Range { start, end }) = match &delivery {
             Delivery::Snapshot { to } => return self.begin_snapshot(*to).map(|()| None),
@@ -227,7 +233,8 @@ impl Writer {
         self.reading.remove(&to);
         match entries {
             Ok(entries) => self.send(&delivery, entries),
-            // A purge, a snapshot or another leader may have changed the log meanwhile.
+            // Ignore the error if the delivery is obsolete, because a purge, a snapshot or a new
+            // leader may have changed the log during the read.
             Err(_) if !self.replica.state().raft.is_due(&delivery) => Ok(()),
             Err(Error::Store(error)) if is_lost(&error) => self.skip_corrupt(to, &error),
             Err(error) => Err(error),
@@ -276,7 +283,7 @@ fn stores_values(write: &Write) -> bool {
     })
 }
 
-/// The first entries of a range, at least one.
+/// Reads at least one entry from the start of `indexes`.
 fn read_log(log: &dyn EntryLog, indexes: Range<EntryIndex>, max_bytes: u64) -> Result<Vec<Entry>> {
     let read = log.read(indexes.start.0..indexes.end.0, max_bytes)?;
     if read.first().is_none_or(|first| first.id.index != indexes.start) {
@@ -304,7 +311,8 @@ fn new_entry<'a>((entry, config): (&'a Entry, &'a Vec<u8>)) -> NewEntry<'a> {
     NewEntry { id: entry.id, payload }
 }
 
-/// Whether entries are lost: their bytes are corrupt, or the device does not return them.
+/// Returns whether `error` means that entries are lost, because they are corrupt or the device
+/// cannot read them.
 fn is_lost(error: &aryavarth::Error) -> bool {
     error.is_corruption() || matches!(error, aryavarth::Error::Io { .. })
 }

@@ -1,13 +1,13 @@
-//! Accepts connections from peers. Before a peer has proven that it knows the cluster's secret,
-//! only the handshake is read.
+//! Accepts connections from peers. Nothing but the handshake is read until a peer has proven that
+//! it knows the cluster's secret.
 //!
 //! ```text
 //!  TCP ─▶ pending: TLS, then the proof; at most 128 connections, 5 s each ─▶ HTTP/2
 //!            └ if full: a connection is closed, preferably one that has sent nothing; the oldest of the busiest network
 //! ```
 //!
-//! So a flood of silent connections uses a bounded number of file descriptors, and nodes can still
-//! connect: their handshakes take milliseconds.
+//! With these limits, a flood of idle connections uses a bounded number of file descriptors. Real
+//! nodes can still connect, because their handshakes take only milliseconds.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::Future;
@@ -36,14 +36,14 @@ use crate::security::tls::Tls;
 
 /// Maximum number of connections with a pending handshake.
 const MAX_PENDING: usize = 128;
-/// Maximum number of connections accepted before running handshakes may continue.
+/// Maximum number of connections to accept before yielding to the handshakes in progress.
 const MAX_ACCEPTED_AT_ONCE: usize = 32;
 /// Delay after a failed `accept`, for example with too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long the remaining bytes of a refused peer are discarded.
+/// How long to keep reading and discarding data from a rejected peer before closing its connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
-/// Interval in which the same refusal of the same peer is logged once, and at most [`MAX_REFUSALS`]
-/// in all.
+/// Rate-limiting window for logging rejected peers. Within it, each combination of peer and reason
+/// is logged once, up to [`MAX_REFUSALS`] lines in total.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_REFUSALS: usize = 20;
 
@@ -52,16 +52,16 @@ pub(crate) struct Incoming {
     credentials: Arc<Credentials>,
     handshakes: JoinSet<Option<Secured>>,
     handshake_timeout: Duration,
-    /// Oldest first.
+    /// Connections whose handshake is in progress, oldest first.
     pending: VecDeque<Pending>,
-    /// Set while accepting fails.
+    /// The timer for retrying after a failed `accept`.
     retry: Option<Pin<Box<Sleep>>>,
 }
 
 /// A connection whose handshake has not finished.
 struct Pending {
     peer: IpAddr,
-    /// Set once the peer has sent something. Nodes do so at once.
+    /// Set once the peer has sent any data, which real nodes do immediately.
     has_sent: Arc<AtomicBool>,
     handshake: AbortHandle,
 }
@@ -85,7 +85,7 @@ impl Incoming {
         }
     }
 
-    /// Begins the handshakes of all connections that wait to be accepted.
+    /// Accepts waiting connections and starts their handshakes.
     fn accept(&mut self, context: &mut Context<'_>) {
         for _ in 0..MAX_ACCEPTED_AT_ONCE {
             if let Some(retry) = &mut self.retry {
@@ -103,7 +103,8 @@ impl Incoming {
                 }
             }
         }
-        // Running handshakes continue before more connections compete with them.
+        // Yield so that the handshakes in progress can advance before more connections compete with
+        // them.
         context.waker().wake_by_ref();
     }
 
@@ -163,7 +164,7 @@ impl Stream for Incoming {
         loop {
             match incoming.handshakes.poll_join_next(context) {
                 Poll::Ready(Some(Ok(Some(secured)))) => return Poll::Ready(Some(Ok(secured))),
-                // The handshake failed, which was logged.
+                // The handshake failed, and the failure has already been logged.
                 Poll::Ready(Some(_)) => {}
                 Poll::Ready(None) | Poll::Pending => return Poll::Pending,
             }
@@ -193,14 +194,14 @@ async fn drain(mut tcp: TcpStream) {
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
 }
 
-/// What was logged of refused peers in the current interval.
+/// Rate-limits the log messages about rejected peers.
 #[derive(Default)]
 struct Refusals(Mutex<Logged>);
 
 #[derive(Default)]
 struct Logged {
     since: Option<Instant>,
-    /// Each peer and reason once.
+    /// The combinations of peer and reason that have been logged in the current interval.
     lines: HashSet<(IpAddr, String)>,
 }
 

@@ -36,7 +36,7 @@ impl Secured {
     }
 }
 
-/// Replaces a TLS error by one that shows operators the cause.
+/// Replaces a TLS error with one that explains the cause to operators.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner.map(TlsFailure::of) {
@@ -100,7 +100,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// `from`: the local address.
+    /// Creates a connector whose connections originate from the local address `from`.
     pub fn new(from: IpAddr, tls: Tls, secret: Secret, timing: Timing) -> Connector {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(Duration::from_millis(timing.connect)));
@@ -124,7 +124,8 @@ impl Service<Uri> for Connector {
         let Connector { mut tcp, tls, secret } = self.clone();
         Box::pin(async move {
             let name = ServerName::try_from(tls.peer_name().map_or(host, str::to_owned))?;
-            // The peer closes the connection after a wrong proof, so each secret needs a new one.
+            // The peer closes the connection after a wrong proof, so each secret is tried on a new
+            // connection.
             let keys = secret.keys();
             for key in keys.iter() {
                 poll_fn(|context| tcp.poll_ready(context)).await?;

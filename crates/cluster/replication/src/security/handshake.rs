@@ -29,7 +29,7 @@ use crate::security::secret::{Key, Secret};
 
 /// Length of a proof in bytes.
 const PROOF_LENGTH: usize = 32;
-/// The answer to a wrong proof.
+/// The response sent to a caller whose proof is wrong.
 const REFUSED: [u8; PROOF_LENGTH] = [0; PROOF_LENGTH];
 /// The label under which the channel key is exported (RFC 5705).
 const LABEL: &[u8] = b"EXPORTER-aryavarth-peer";
@@ -46,17 +46,19 @@ impl Key {
     }
 }
 
-/// The end of a connection that sends a proof. A proof of one end is not valid for the other.
+/// The side of a connection that sends a proof. A proof from one side is not valid for the other.
 #[derive(Clone, Copy)]
 enum End {
     Caller,
     Called,
 }
 
-/// Sends this node's proof to the called node, and verifies the proof that it answers with.
+/// Sends this node's proof of the secret to the called node, and verifies the proof that it sends
+/// back.
 ///
 /// # Errors
-/// [`Refusal::WrongSecret`] inside an [`io::Error`], or the error that broke the connection.
+/// Returns an [`io::Error`] wrapping [`Refusal::WrongSecret`] if the secrets differ, or the
+/// underlying error if the connection breaks.
 pub(crate) async fn call(
     stream: &mut client::TlsStream<TcpStream>,
     secret: &Key,
@@ -69,14 +71,13 @@ pub(crate) async fn call(
     };
     let sent = sent.await;
     let mut answer = [0; PROOF_LENGTH];
-    // Read even if sending failed: a node that has closed the connection has sent the reason
-    // before.
+    // Read even if sending failed, because a node sends the reason before it closes the connection.
     stream.read_exact(&mut answer).await?;
     sent?;
     verify(&secret.proof(End::Called, &channel), &answer)
 }
 
-/// Verifies the caller's proof, and answers with this node's own.
+/// Verifies the caller's proof of the secret and responds with this node's own proof.
 pub(crate) async fn answer(
     stream: &mut server::TlsStream<TcpStream>,
     secret: &Secret,
@@ -101,7 +102,7 @@ pub(crate) fn wrong_secret() -> io::Error {
 }
 
 fn verify(expected: &Hmac<Sha256>, claimed: &[u8; PROOF_LENGTH]) -> io::Result<()> {
-    // Compares in constant time.
+    // `verify_slice` compares in constant time.
     let verified = expected.clone().verify_slice(claimed);
     verified.map_err(|_| wrong_secret())
 }

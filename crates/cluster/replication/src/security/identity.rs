@@ -33,14 +33,16 @@ use parking_lot::RwLock;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
-/// The protocol version of this build. Peers with another one are refused, so raising it prevents
-/// rolling upgrades. New features use a cluster version instead.
+/// The peer protocol version of this build. Peers with a different version are rejected, so
+/// incrementing it prevents rolling upgrades. New features are gated on the cluster version
+/// instead.
 pub const PROTOCOL: u32 = 8;
 
-/// The cluster of a process that is not a node yet.
+/// The placeholder cluster id of a process that has not joined a cluster yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
 
-/// As the caller: a process that is not a node yet. As the receiver: any node.
+/// A placeholder node id. As a sender, it denotes a process that has not joined yet. As a
+/// recipient, it means any node.
 pub(crate) const NO_NODE: NodeId = NodeId(0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +53,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
 }
 
-/// Why a peer was refused. Sent in a header, so that the refused node can log the cause.
+/// The reason why a peer was rejected. It is sent in a header so that the rejected node can log it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -96,19 +98,19 @@ impl Refusal {
         Refusal::ALL.iter().find(|(refusal, _)| *refusal == self).map_or("", |(_, word)| word)
     }
 
-    /// The answer to a refused peer.
+    /// Converts the refusal into the gRPC status that is sent to the rejected peer.
     pub(crate) fn into_status(self) -> Status {
         let mut status = Status::new(Code::PermissionDenied, self.to_string());
         status.metadata_mut().insert(Refusal::HEADER, MetadataValue::from_static(self.word()));
         status
     }
 
-    /// The refusal in the error of a failed handshake, if any.
+    /// Extracts the refusal, if any, from the error of a failed handshake.
     pub(crate) fn from_io_error(error: &io::Error) -> Option<Refusal> {
         error.get_ref()?.downcast_ref().copied()
     }
 
-    /// The refusal in the answer to a request, if any.
+    /// Extracts the refusal, if any, from the gRPC status of a response.
     pub(crate) fn from_status(status: &Status) -> Option<Refusal> {
         let word = status.metadata().get(Refusal::HEADER)?.to_str().ok()?;
         Refusal::ALL.iter().find(|(_, known)| *known == word).map(|(refusal, _)| *refusal)
@@ -122,7 +124,7 @@ impl Refusal {
 pub struct Roster {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
-    /// The expected nodes, which are accepted only from their entry in `addresses`.
+    /// The registered members, each of which is accepted only from its address in `addresses`.
     members: Arc<RwLock<BTreeSet<NodeId>>>,
     /// The voters of the meta group, whose addresses this node sends along with its identity.
     voters: Arc<RwLock<BTreeSet<NodeId>>>,
@@ -133,8 +135,8 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Accepts `node` from now on only with this incarnation, and only from its
-    /// [address](Roster::set_address).
+    /// Registers `node` as a member. From now on, it is accepted only with this incarnation and
+    /// only from its [address](Roster::set_address).
     pub fn expect(&self, node: NodeId, incarnation: Incarnation) {
         self.incarnations.write().insert(node, incarnation);
         self.members.write().insert(node);
@@ -159,7 +161,8 @@ impl Roster {
         self.addresses.read().get(&node).cloned()
     }
 
-    /// From now on no group exchanges messages with these nodes, on any connection.
+    /// Stops all groups from exchanging messages with these nodes, including over connections that
+    /// are already open.
     pub fn exclude(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.excluded.write().extend(nodes);
     }
@@ -192,8 +195,8 @@ impl Roster {
         others.filter_map(|voter| Some((*voter, self.address(*voter)?))).collect()
     }
 
-    /// The node of another cluster that a peer expected at the address of this one, if any. The
-    /// peer knows the secret.
+    /// Returns the cluster and node id that a peer from another cluster expected to find at this
+    /// node's address, if that has happened. Such a peer has proven that it knows the secret.
     pub fn mistaken_for(&self) -> Option<(ClusterId, NodeId)> {
         self.mistaken_for.get().copied()
     }
@@ -248,7 +251,7 @@ impl IdentityHeaders {
         }
     }
 
-    /// Returns what this node says about itself in a message to `to`.
+    /// Returns the identity information that this node includes in a message to `to`.
     pub fn claim_for(&self, to: NodeId) -> Claim {
         Claim {
             protocol: self.protocol,
@@ -289,7 +292,7 @@ impl IdentityHeaders {
     pub fn accept(&self, claim: &Claim) -> Result<Identity, Refusal> {
         if claim.identity.cluster != self.identity.cluster {
             if claim.to != NO_NODE {
-                // Only the first one is kept.
+                // Only the first case of mistaken identity is recorded.
                 let _ = self.roster.mistaken_for.set((claim.identity.cluster, claim.to));
             }
             return Err(Refusal::AnotherCluster);
@@ -298,7 +301,8 @@ impl IdentityHeaders {
             return Err(Refusal::WrongNode);
         }
         if claim.identity.node == self.identity.node {
-            // Two directories have the same node id, or one is a copy.
+            // The peer claims this node's own id, so two data directories share an id or one is a
+            // copy of the other.
             return Err(Refusal::AnotherIncarnation);
         }
         self.check_address(claim)?;
@@ -306,10 +310,10 @@ impl IdentityHeaders {
         Ok(claim.identity)
     }
 
-    /// Refuses a member that is not at its known address, and an unknown node that believes a voter
-    /// to be somewhere else.
+    /// Rejects a member that is not at its known address, or an unknown node that disagrees about
+    /// the address of a voter.
     fn check_address(&self, claim: &Claim) -> Result<(), Refusal> {
-        // Earlier builds send no address.
+        // Older builds do not send an address.
         let Some(address) = &claim.address else { return Ok(()) };
         let node = claim.identity.node;
         if self.roster.addresses.read().get(&node) == Some(address) {
@@ -325,14 +329,14 @@ impl IdentityHeaders {
         Ok(())
     }
 
-    /// The identity of a process that is not a node yet.
+    /// Returns the sender's identity after checking that it has not joined any cluster yet.
     pub fn check_stranger(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
         let claim = self.claim(headers)?;
         let stranger = claim.identity.cluster == NO_CLUSTER && claim.identity.node == NO_NODE;
         if stranger { Ok(claim.identity) } else { Err(Refusal::AnotherCluster) }
     }
 
-    /// The identity of the node that answered, of any cluster.
+    /// Returns the identity of the responding node without checking which cluster it belongs to.
     pub fn check_host(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
         Ok(self.claim(headers)?.identity)
     }
@@ -369,7 +373,7 @@ impl IdentityHeaders {
     }
 }
 
-/// What a peer says about itself in the headers of a message.
+/// The identity information that a peer presents in the headers of a message.
 pub(crate) struct Claim {
     protocol: u32,
     identity: Identity,
@@ -395,7 +399,8 @@ mod tests {
         }
     }
 
-    /// Makes nodes 1 to 3 the members and voters that `at` knows, with addresses in `network`.
+    /// Registers nodes 1 to 3 as members and voters in the roster of `at`, with addresses in
+    /// `network`.
     fn add_members(at: &IdentityHeaders, network: &str) {
         for node in 1..=3 {
             at.roster.expect(NodeId(node), Incarnation(node * 100));

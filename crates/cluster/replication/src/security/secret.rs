@@ -33,10 +33,10 @@ const MAX_SECRETS: usize = 4;
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Arc<[Key]>>>);
 
-/// One secret.
+/// A single cluster secret, used as an HMAC key.
 pub(crate) struct Key(Vec<u8>);
 
-/// Why the content of a file is not a list of secrets.
+/// The reason why a secret file could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSecret {
     #[error("no secret is in it; make one with: openssl rand -base64 32")]
@@ -48,7 +48,7 @@ pub enum InvalidSecret {
 }
 
 impl Key {
-    /// Begins an HMAC under this secret.
+    /// Returns a new HMAC keyed with this secret.
     pub(crate) fn mac(&self) -> Hmac<Sha256> {
         Hmac::new_from_slice(&self.0).expect("HMAC takes keys of any length")
     }
@@ -60,10 +60,10 @@ impl Secret {
         Secret::of(vec![Key(bytes.into())])
     }
 
-    /// Parses the content of a secret file. White space around each secret is ignored.
+    /// Parses the contents of a secret file. Whitespace around each secret is ignored.
     ///
     /// # Errors
-    /// If a secret is empty, or there are too many.
+    /// Fails if a secret is empty or the file contains too many secrets.
     pub fn parse(content: &[u8]) -> Result<Secret, InvalidSecret> {
         let lines: Vec<&[u8]> = content.split_inclusive(|byte| *byte == b'\n').collect();
         let sections = lines.split(|line| line.trim_ascii() == SEPARATOR);

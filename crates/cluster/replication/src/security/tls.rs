@@ -1,14 +1,14 @@
-//! TLS between nodes: with the configured certificates, or with a random key that is generated at
-//! the start.
+//! TLS between nodes, using either the configured certificates or a random key generated at
+//! startup.
 //!
 //! ```text
 //!  Certificates ─▶ Tls ─▶ each new connection, made or accepted
 //!       renewed ────┘     open connections keep what they were made with
 //! ```
 //!
-//! With random keys the connection is encrypted but not authenticated: peers accept any key. In
-//! both cases [`handshake`](crate::security::handshake) verifies that the peer knows the cluster's
-//! secret.
+//! With random keys, TLS encrypts the connection but does not authenticate it, because peers accept
+//! any key. In both cases, the [`handshake`](crate::security::handshake) then verifies that the
+//! peer knows the cluster's secret.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ const HTTP2: &[u8] = b"h2";
 /// that the other side trusts.
 #[derive(Debug)]
 pub struct Certificates {
-    /// The trusted authorities: several while one replaces another.
+    /// The trusted certificate authorities. There can be several while an authority is being
+    /// rotated.
     pub authorities: Vec<CertificateDer<'static>>,
     /// This node's certificate, followed by the intermediate ones.
     pub chain: Vec<CertificateDer<'static>>,
@@ -48,7 +49,8 @@ pub struct Certificates {
 #[derive(Clone)]
 pub struct Tls {
     current: Arc<RwLock<Current>>,
-    /// The name in the peers' certificates. `None`: the host of the address that is called.
+    /// The name expected in peer certificates. If `None`, the host part of the peer's address is
+    /// expected.
     peer_name: Option<String>,
 }
 
@@ -86,7 +88,8 @@ impl Current {
         Ok(Current::for_http2(client, server))
     }
 
-    /// Without certificates: a random key that encrypts connections but authenticates no node.
+    /// Creates a configuration without certificates, using a random key that encrypts connections
+    /// but does not authenticate nodes.
     fn with_drawn_key() -> Result<Current, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
         let key = CertifiedKey::new(vec![], draw_key(&provider)?);
@@ -114,7 +117,7 @@ impl Current {
 
 /// Generates an Ed25519 key.
 fn draw_key(provider: &CryptoProvider) -> Result<Arc<dyn rustls::sign::SigningKey>, Error> {
-    // RFC 8410: the algorithm's identifier, then the 32 bytes of the key.
+    // Per RFC 8410, the encoding is the algorithm identifier followed by the 32 key bytes.
     const PKCS8_HEAD: [u8; 16] =
         [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let mut encoded = [0; PKCS8_HEAD.len() + 32];
@@ -169,8 +172,10 @@ impl ServerCertVerifier for AnyKey {
 }
 
 impl Tls {
+    /// Returns the configured TLS settings, or falls back to a randomly generated key.
+    ///
     /// # Errors
-    /// If the operating system provides no random numbers.
+    /// Fails if the operating system cannot provide random numbers.
     pub(crate) fn or_drawn_key(configured: Option<Tls>) -> Result<Tls, Error> {
         if let Some(configured) = configured {
             return Ok(configured);
@@ -179,10 +184,11 @@ impl Tls {
         Ok(Tls { current, peer_name: None })
     }
 
-    /// Peers' certificates must contain the name or address at which they are called.
+    /// Creates a TLS configuration from certificates. Each peer's certificate must contain the name
+    /// or address at which that peer is reached.
     ///
     /// # Errors
-    /// If the certificates cannot be used.
+    /// Fails if the certificates are unusable.
     pub fn new(certificates: Certificates) -> Result<Tls, Error> {
         let current = Arc::new(RwLock::new(Current::of(certificates)?));
         Ok(Tls { current, peer_name: None })
@@ -195,10 +201,10 @@ impl Tls {
         self
     }
 
-    /// New connections use these certificates. Open connections keep the old ones.
+    /// Replaces the certificates for new connections. Open connections keep using the old ones.
     ///
     /// # Errors
-    /// If the certificates cannot be used. Nothing changes then.
+    /// Fails if the certificates are unusable, in which case nothing changes.
     pub fn renew(&self, certificates: Certificates) -> Result<(), Error> {
         let current = Current::of(certificates)?;
         *self.current.write() = current;
@@ -253,7 +259,7 @@ fn classify(error: &Error) -> Cause {
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
             Cause::ObserverCertificateExpired
         }
-        // An authority with a known name but another key causes `DecryptError`.
+        // A certificate authority with a known name but a different key causes `DecryptError`.
         Error::AlertReceived(
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate

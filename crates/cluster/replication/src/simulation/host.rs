@@ -1,12 +1,13 @@
-//! The simulated machine of one node: clock, random numbers, pauses and crashes. Its disk and
-//! network are elsewhere.
+//! Simulates the machine that a node runs on: its clock, random numbers, pauses and crashes. The
+//! disk and network are simulated separately.
 //!
 //! ```text
 //!  poll ──▶ Hosted ── killed? never again │ paused? later │ else: this host is current ──▶ the task
 //! ```
 //!
-//! All tasks of a node are spawned through its host. So a request for the time or a random number
-//! while one of them is polled is answered by the host of that node.
+//! All tasks of a node are spawned through its host, which becomes the thread's current host
+//! whenever one of them is polled. A task that asks for the time or a random number therefore gets
+//! it from its own node's host.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::watchdog::Activity;
 
-/// The true rate of a clock, in millionths.
+/// The rate of an accurate clock, in parts per million.
 const MILLION: u128 = 1_000_000;
 /// How often a frozen activity checks whether it may continue.
 const THAW_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,16 +36,17 @@ thread_local! {
     static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };
 }
 
-/// The duration of work, in milliseconds.
+/// Latency ranges for simulated operations, in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Pace {
-    /// An fsync.
+    /// The latency range of an fsync, in milliseconds.
     pub sync: RangeInclusive<u64>,
-    /// Other blocking work.
+    /// The latency range of blocking work other than fsync, in milliseconds.
     pub work: RangeInclusive<u64>,
 }
 
-/// The machine of one node, from the start of its process to its end. Clones share it.
+/// The simulated machine of one node, for the lifetime of one process. Clones refer to the same
+/// machine.
 #[derive(Clone, Debug)]
 pub struct Host(Arc<Mutex<State>>);
 
@@ -67,12 +69,12 @@ enum Life {
     Killed,
 }
 
-/// A clock that showed `shown` at `at`, with its own rate.
+/// A drifting clock that read `shown` at the instant `at` and has advanced at `rate` since.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     at: Instant,
     shown: Duration,
-    /// In millionths.
+    /// The clock's speed relative to true time, in parts per million.
     rate: u32,
 }
 
@@ -84,7 +86,8 @@ impl Clock {
 }
 
 impl Host {
-    /// A machine whose clock shows `shown` and runs at `rate` millionths of the true rate.
+    /// Creates a machine whose clock starts at `shown` and runs at `rate` parts per million of true
+    /// speed.
     pub fn new(seed: u64, shown: Duration, rate: u32, pace: Pace) -> Host {
         install_simulated_clock(|| Host::current().map(|host| host.now()));
         install_random_source(|| Host::current().map(|host| host.random()));
@@ -105,7 +108,7 @@ impl Host {
         Host(Arc::new(Mutex::new(state)))
     }
 
-    /// The host of the task that is being polled.
+    /// Returns the host of the task that is currently being polled, if any.
     pub fn current() -> Option<Host> {
         CURRENT.with_borrow(Clone::clone)
     }
@@ -146,14 +149,14 @@ impl Host {
         self.state().clock.now()
     }
 
-    /// Changes the rate of the clock, in millionths.
+    /// Sets the clock's speed relative to true time, in parts per million.
     pub fn set_rate(&self, rate: u32) {
         let mut state = self.state();
         state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate };
     }
 
-    /// Converts a span of its clock to true time. Rounded up: a task that sleeps until a moment
-    /// would otherwise wake before it, without time passing.
+    /// Converts a duration on this host's clock to true time. The result is rounded up, because
+    /// otherwise a sleeping task could wake before its deadline without any time having passed.
     pub fn true_span(&self, span: Duration) -> Duration {
         let rate = u128::from(self.state().clock.rate.max(1));
         let nanoseconds = (span.as_nanos() * MILLION).div_ceil(rate);
@@ -164,14 +167,14 @@ impl Host {
         self.state().random.u64()
     }
 
-    /// The duration of the next fsync.
+    /// Returns a random duration for the next fsync.
     pub fn sync_takes(&self) -> Duration {
         let mut state = self.state();
         let range = state.pace.sync.clone();
         state.random.millis(range)
     }
 
-    /// The duration of the next piece of blocking work.
+    /// Returns a random duration for the next piece of blocking work.
     pub fn work_takes(&self) -> Duration {
         let mut state = self.state();
         let range = state.pace.work.clone();
@@ -182,12 +185,12 @@ impl Host {
         self.state().pace = pace;
     }
 
-    /// Makes each applied effect take this long, as if it waited for a slow disk.
+    /// Makes every applied write operation take `time`, to simulate a slow disk.
     pub fn set_effect_time(&self, time: Duration) {
         self.state().effect_time = time;
     }
 
-    /// Waits for the disk before so many effects are applied.
+    /// Sleeps for the simulated disk time needed to apply `effects` write operations.
     pub(crate) async fn await_effects(&self, effects: u64) {
         let time = self.state().effect_time.mul_f64(effects as f64);
         if !time.is_zero() {
@@ -238,7 +241,7 @@ impl Host {
         self.state().life == Life::Running
     }
 
-    /// Ends the process: none of its tasks runs again.
+    /// Kills the simulated process, so that none of its tasks runs again.
     pub fn kill(&self) {
         let tasks = {
             let mut state = self.state();

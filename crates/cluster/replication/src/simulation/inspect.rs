@@ -11,7 +11,7 @@ use crate::security::identity::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeenVote {
     pub term: Term,
-    /// The candidate. `None` if the node knows the term and has not voted.
+    /// The candidate that was voted for, or `None` if the node has not voted in this term.
     pub node: Option<NodeId>,
     /// Whether the candidate is known to have won.
     pub won: bool,
@@ -27,7 +27,8 @@ pub fn read_vote(bytes: &[u8]) -> Option<SeenVote> {
     Some(SeenVote { term: vote.term, node, won })
 }
 
-/// The voters of a configuration: one set, or two during a change of voters.
+/// Decodes the voter sets of a configuration. There is normally one set, or two during joint
+/// consensus.
 pub fn read_voters(config: &[u8]) -> Option<Vec<BTreeSet<NodeId>>> {
     Some(membership::decode(config).ok()?.voter_sets().to_vec())
 }

@@ -1,4 +1,4 @@
-//! Simulated nodes: many in one process, on one thread, with simulated time.
+//! Support for running many nodes in one process, on one thread and in simulated time.
 //!
 //! ```text
 //!  the simulator ──▶ Host: clock, random numbers, pauses, crash ──▶ all tasks of one node
@@ -6,9 +6,10 @@
 //!         └────────▶ SimNetwork ── NetworkModel: when does a message arrive, if at all ──▶ another node's listener
 //! ```
 //!
-//! The code of a node is that of production: its [`Node`](crate::Node), groups and store. Replaced
-//! are the clock, timers and random numbers of the runtime (by [`Host`]), gRPC (by [`SimNetwork`]),
-//! and threads, whose work is done in place. Time is tokio's paused clock.
+//! A simulated node runs the production code for its [`Node`](crate::Node), groups and store.
+//! [`Host`] replaces the runtime's clock, timers and random numbers, and [`SimNetwork`] replaces
+//! gRPC. Work that would run on other threads is done inline, and time comes from tokio's paused
+//! clock.
 
 mod host;
 mod inspect;

@@ -1,4 +1,4 @@
-//! The simulated network between nodes, in place of gRPC.
+//! A simulated network between nodes that replaces gRPC.
 //!
 //! ```text
 //!  link ──▶ SimMessage ── NetworkModel: lost │ delayed │ connection breaks ──▶ inbox of the receiver ──▶ its listener
@@ -6,14 +6,16 @@
 //!    └────────────────── the answer, also a message ◀──────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A lost message gets no answer, and neither does a message to a suspended machine. If it has
-//! entries, it fails after a timeout. A message to an
-//! address without a node is refused after its delay. When a connection breaks, the sender is
-//! notified, but the message may still arrive as a *stale copy*: late, perhaps several times, after
-//! messages of the next connection. Its answer is dropped.
+//! A message that is lost or sent to a suspended machine gets no response. If it carries entries,
+//! it fails after a timeout. A message to an address where no node is listening is refused after
+//! the usual network delay.
 //!
-//! Messages are routed by address, and the receiver checks the identity of the sender as it does on
-//! a real connection. Two processes can therefore claim to be the same node.
+//! When a connection breaks, the sender is notified, but the message may still arrive as a *stale
+//! copy*. Such a copy can arrive late, more than once, and after messages sent on the next
+//! connection. Its response is dropped.
+//!
+//! Messages are routed by address, and the receiver checks the sender's identity as it does on a
+//! real connection. Two processes can therefore claim to be the same node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,7 +41,7 @@ use crate::proto::{self, request, snapshot_part};
 use crate::runtime;
 use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, NodeId, Refusal};
 
-/// Parts of a snapshot, or messages of a pipe, between the network and the receiver.
+/// Number of snapshot parts or pipe messages that can be buffered at the receiver.
 const PARTS: usize = 4;
 /// Timeout of a join request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,10 +49,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection between two nodes that carries a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Connection {
-    /// Votes, heartbeats, leadership transfers.
+    /// The connection for votes, heartbeats and leadership transfers.
     Urgent,
     Entries,
-    /// Snapshots and forwarded messages.
+    /// The connection for snapshots and forwarded messages.
     Bulk,
 }
 
@@ -80,29 +82,30 @@ pub struct SimMessage {
     pub shard: Option<ShardId>,
     /// A checksum of the content.
     pub checksum: u32,
-    /// The length of the content.
+    /// The size of the message content, in bytes.
     pub bytes: usize,
 }
 
-/// What happens to a message.
+/// The simulated fate of a message: whether it is delayed, lost or duplicated.
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
-    /// The delay after which it arrives; `None`: it is lost.
+    /// The delay after which the message arrives, or `None` if it is lost.
     pub arrives: Option<Duration>,
-    /// The part of that delay in which a narrow link carries earlier messages. It does not count for
-    /// the timeout: a real link fails only if its peer is silent.
+    /// The part of the delay spent queued behind earlier messages on a low-bandwidth link. It does
+    /// not count towards the timeout, because a real link only fails if the peer is silent.
     pub queued: Duration,
-    /// Delays of copies that arrive on a connection that no longer exists.
+    /// The delays of duplicates that arrive over a connection that has since been closed.
     pub stale_copies: Vec<Duration>,
     /// The delay after which the sender is notified that the connection broke.
     pub breaks: Option<Duration>,
 }
 
-/// Decides what happens to messages.
+/// Decides which simulated messages are delayed, lost or duplicated.
 pub trait NetworkModel: Send + Sync + 'static {
     fn delivery(&self, message: &SimMessage) -> Delivery;
 
-    /// Whether messages still queue on the link of this one. If not, its timeout begins.
+    /// Returns whether messages are still being queued on the link that carries this message. Once
+    /// they are not, its timeout starts.
     fn is_narrow(&self, _message: &SimMessage) -> bool {
         false
     }
@@ -111,7 +114,7 @@ pub trait NetworkModel: Send + Sync + 'static {
     fn arrived(&self, message: &SimMessage);
 }
 
-/// Clones share it.
+/// A handle to the simulated network. Clones refer to the same network.
 #[derive(Clone)]
 pub struct SimNetwork(Arc<Shared>);
 
@@ -146,7 +149,7 @@ impl SimNetwork {
         self.0.inboxes.lock().insert(address, Inbox { host, listener });
     }
 
-    /// The node at this address stops listening.
+    /// Stops the node at `address` from listening.
     pub fn close(&self, address: &str) {
         self.0.inboxes.lock().remove(address);
     }
@@ -182,7 +185,7 @@ impl SimNetwork {
         self.0.places.lock().get(address).copied()
     }
 
-    /// Calls `arrive` after `journey`.
+    /// Calls `arrive` after the delay `journey`.
     fn deliver(
         &self,
         message: SimMessage,
@@ -197,8 +200,8 @@ impl SimNetwork {
         });
     }
 
-    /// Sends one direction of a pipe from the current host, and returns the messages as they arrive.
-    /// After a lost message, the pipe is silent.
+    /// Carries one direction of a pipe from the current host, and returns the stream of arriving
+    /// messages. The pipe goes silent once a message is lost.
     fn carry(&self, route: SimMessage, mut sent: Messages) -> Messages {
         let network = self.clone();
         let (arriving, mut arrived) = mpsc::channel(PARTS);
@@ -213,7 +216,7 @@ impl SimNetwork {
                     return;
                 }
             }
-            // The end is a message, too.
+            // The end of the stream is also a message, so it can be lost too.
             if !network.travel(route).await {
                 arriving.closed().await;
             }
@@ -237,7 +240,7 @@ pub(crate) struct SimEndpoint {
     pub caller: Arc<IdentityHeaders>,
 }
 
-/// The way from one process to the process at an address.
+/// The network route from one process to whichever process listens at an address.
 #[derive(Clone, Debug)]
 pub(crate) struct SimRoute {
     network: SimNetwork,
@@ -249,7 +252,8 @@ pub(crate) struct SimRoute {
     caller: Option<Arc<IdentityHeaders>>,
 }
 
-/// The sender of a request, which may arrive twice but is answered once.
+/// The response callback of an in-flight request. It runs only once, even if the request is
+/// delivered twice.
 #[derive(Clone, Default)]
 struct Waiting(Arc<Mutex<Option<(Host, OnAnswer)>>>);
 
@@ -410,7 +414,7 @@ impl SimRoute {
         SimMessage { from: self.to, to: self.from, ..self.message(kind, shard, bytes) }
     }
 
-    /// Runs `work` on the other node, and returns a channel with the result.
+    /// Runs `work` on the remote node and returns a channel that receives the result.
     async fn there<T: Send + 'static, F>(
         &self,
         work: impl FnOnce(Listener) -> F,
@@ -422,7 +426,7 @@ impl SimRoute {
         let (done, outcome) = oneshot::channel();
         let work = work(inbox.listener);
         inbox.host.spawn(async move {
-            // The caller may be gone.
+            // Ignore send errors, because the caller may have stopped waiting.
             let _ = done.send(work.await);
         });
         Ok(outcome)
@@ -496,7 +500,7 @@ impl SimRoute {
         self.converse(&said, answer, Bytes::as_ref).await
     }
 
-    /// Sends a request, and waits for the answer, which may never come.
+    /// Sends a request and waits for the response. If either is lost, this never completes.
     async fn converse<T: Send + 'static, F>(
         &self,
         said: &[u8],

@@ -1,13 +1,14 @@
-//! The task that writes the chunks of one snapshot, and installs it. It outlives the connections on
-//! which they arrive.
+//! The task that writes the chunks of one snapshot and then installs it. The task outlives the
+//! connections on which the chunks arrive, so that a transfer can resume.
 //!
 //! ```text
 //!  gate closed: no entry is applied ─▶ pieces ─▶ chunks, written at once ─▶ end ─▶ the log is reset ─▶ gate open
 //! ```
 //!
 //! # Invariants
-//! - Only the piece at the current position is taken. So a broken call may still deliver pieces.
-//! - The chunks before a reported position are durable.
+//! - Only the piece at the current position is accepted, so it is harmless if a broken call still
+//!   delivers pieces.
+//! - All chunks before a position reported to the leader are durable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ use crate::snapshot::receiver::{Head, blocking, invalid};
 use crate::snapshot::sender::MAX_TIMEOUT;
 use crate::store::ShardInstall;
 
-/// Inputs that wait while a chunk is written.
+/// Number of inputs that can be queued while a chunk is being written.
 const INPUTS: usize = 16;
 
 enum Input {
@@ -40,7 +41,7 @@ enum Input {
     Cancel,
 }
 
-/// The way to the task of a snapshot.
+/// A handle for sending input to the task that is receiving a snapshot.
 #[derive(Clone)]
 pub(super) struct Inlet {
     id: u64,
@@ -80,7 +81,7 @@ impl Inlet {
         self.id == id && !self.inputs.is_closed()
     }
 
-    /// Ends the task, unless it is installing the snapshot.
+    /// Stops the receiving task, unless it is already installing the snapshot.
     pub async fn cancel(self) {
         let _ = self.inputs.send(Input::Cancel).await;
         self.inputs.closed().await;
@@ -96,7 +97,8 @@ impl Inlet {
         reported.await.map_err(ended)
     }
 
-    /// Installs the snapshot. That continues even if the caller is cancelled.
+    /// Finishes the transfer and installs the snapshot. The installation continues even if the
+    /// caller is cancelled.
     pub async fn end(&self, chunks: u64, head: Head) -> Result<Response, Status> {
         let (answer, answered) = oneshot::channel();
         self.inputs.send(Input::End { chunks, head, answer }).await.map_err(ended)?;
@@ -104,7 +106,8 @@ impl Inlet {
     }
 }
 
-/// No refusal: the next round shows whether the snapshot can continue, as after a restart.
+/// Returns the status for a receiving task that has exited. It is retryable, because the next round
+/// will show whether the snapshot can resume, as it does after a restart.
 fn ended<E>(_: E) -> Status {
     Status::unavailable("the replica no longer receives this snapshot")
 }
@@ -114,7 +117,7 @@ struct Incoming {
     permit: SnapshotPermit,
     /// The number of chunks written.
     chunks: u64,
-    /// The beginning of the next chunk.
+    /// The bytes of the next chunk that have been received so far.
     partial: Vec<u8>,
 }
 
@@ -124,7 +127,8 @@ impl Incoming {
         replica: Arc<Replica>,
         inputs: &mut mpsc::Receiver<Input>,
     ) -> Result<(), Status> {
-        // The sender may need one more timeout to notice a break.
+        // Wait one timeout longer than the sender does, because it may need that long to notice the
+        // interruption.
         let timeout = Duration::from_millis(replica.timing.snapshot_idle) * (MAX_TIMEOUT + 1);
         loop {
             let input = tokio::select! {
@@ -166,7 +170,8 @@ impl Incoming {
             return Ok(self);
         }
         let chunk = SnapshotChunk::decode(Bytes::from(std::mem::take(&mut self.partial)));
-        // So its checksum also proves that it is the expected chunk.
+        // Substitute the expected chunk number, so that the checksum also verifies that this is the
+        // right chunk.
         let chunk = SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid)? };
         let records = wire::to_chunk(&chunk).map_err(invalid)?;
         let writing =
@@ -181,7 +186,8 @@ impl Incoming {
     }
 }
 
-/// Replaces the log by a snapshot whose chunks are all written. The gate stays closed until then.
+/// Replaces the log with a snapshot whose chunks have all been written. No entries are applied
+/// until this has finished.
 async fn install_snapshot(
     replica: Arc<Replica>,
     Head { leader, term, base, config, members }: Head,
@@ -196,7 +202,7 @@ async fn install_snapshot(
     replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
     match begun {
         Err(refusal) => return Ok(refusal),
-        // The entries arrived through the log meanwhile.
+        // The entries have arrived through the log in the meantime, so there is nothing to install.
         Ok(false) => {}
         Ok(true) => {
             let finished = runtime::blocking(move || install.finish(base, &config)).await;

@@ -1,13 +1,14 @@
-//! Snapshots: a shard's live records, for a follower that needs entries that the leader's log no longer has.
+//! Snapshot transfer. When a follower needs entries that the leader has already purged, the leader
+//! sends it the shard's live records instead.
 //!
 //! | file | content |
 //! |---|---|
-//! | `reader.rs` | the leader reads the records in chunks |
-//! | `sender.rs` | it sends them in rounds, and resumes after a break |
-//! | `receiver.rs` | the follower answers one round |
-//! | `incoming.rs` | it writes the chunks of all rounds, and installs the snapshot |
-//! | `progress.rs` | the unfinished snapshots of a replica |
-//! | `throttle.rs` | pauses for clients, by the redundancy that is left |
+//! | `reader.rs` | reads the leader's records in chunks |
+//! | `sender.rs` | sends the chunks in rounds, and resumes after an interruption |
+//! | `receiver.rs` | handles one round on the follower |
+//! | `incoming.rs` | writes the chunks of all rounds and installs the snapshot |
+//! | `progress.rs` | tracks a replica's unfinished snapshots |
+//! | `throttle.rs` | throttles the transfer according to the remaining redundancy |
 
 mod incoming;
 pub(crate) mod progress;

@@ -13,11 +13,12 @@ use crate::snapshot::sender::Outgoing;
 
 #[derive(Default)]
 pub(crate) struct Transfers {
-    /// By receiver.
+    /// The snapshots currently being sent, keyed by recipient.
     active: Mutex<HashMap<NodeId, Arc<Transfer>>>,
-    /// Snapshots that Raft no longer waits for, but may ask for again; by receiver.
+    /// Interrupted snapshots that Raft is no longer waiting for but may request again, keyed by
+    /// recipient.
     pub(super) suspended: Mutex<HashMap<NodeId, Outgoing>>,
-    /// The snapshot that this replica began to receive last.
+    /// The snapshot that this replica most recently started to receive.
     pub(super) incoming: Mutex<Option<Inlet>>,
 }
 
@@ -37,7 +38,8 @@ pub struct SnapshotProgress {
 }
 
 impl Transfers {
-    /// Registers a snapshot for node `to`, until the result is dropped.
+    /// Registers a snapshot transfer to node `to`, which stays registered until the returned guard
+    /// is dropped.
     pub fn begin(&self, to: NodeId, base: EntryIndex) -> ActiveTransfer<'_> {
         let transfer = Arc::new(Transfer { base, bytes: AtomicU64::new(0) });
         let mut transfers = self.active.lock();

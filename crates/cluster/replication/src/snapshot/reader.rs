@@ -20,18 +20,20 @@ use crate::network::wire;
 use crate::raft::replica::Replica;
 use crate::snapshot::throttle::{Throttle, Urgency};
 
-/// Capacity of the queue.
+/// Maximum number of chunks that are read ahead of the sender.
 const CHUNKS: usize = 4;
 
 pub(super) enum Read {
-    /// Encoded.
+    /// An encoded chunk of records.
     Chunk(Bytes),
-    /// The snapshot is complete. A queue that closes without this has an incomplete one.
+    /// The snapshot is complete. If the queue closes without this marker, the snapshot is
+    /// incomplete.
     End,
 }
 
-/// Begins to read the records. They include all entries that are applied by now. `split_off` are
-/// the shards that were split off at the snapshot's base. Reading ends when the queue is dropped.
+/// Starts reading the shard's records, which reflect all entries applied so far. `split_off` lists
+/// the shards that had been split off as of the snapshot's base. Reading stops when the returned
+/// queue is dropped.
 pub(super) fn start(
     replica: &Arc<Replica>,
     split_off: BTreeSet<ShardId>,
@@ -42,7 +44,8 @@ pub(super) fn start(
         Ok(Read::Chunk(wire::chunk(number, &records?).encode_to_vec().into()))
     });
     let reads = chunks.chain([Ok(Read::End)]).map_while(move |read: Result<Read>| {
-        // After a split, keys that the shard had at the base may be missing.
+        // Abort if the shard has been split since, because keys that it owned at the base may now
+        // be missing.
         let whole =
             read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
         whole.inspect_err(|error| log_unreadable(shard, error)).ok()?
@@ -59,7 +62,8 @@ pub(super) fn start(
         });
         return Ok(queued);
     }
-    // A suspended snapshot belongs to its replica.
+    // Use a weak reference, because the replica owns its suspended snapshots and would otherwise
+    // never be dropped.
     let replica = Arc::downgrade(replica);
     tokio::task::spawn_blocking(move || {
         let mut throttle = Throttle::begin();
@@ -67,7 +71,8 @@ pub(super) fn start(
             let Some(urgency) = replica.upgrade().map(|it| Urgency::of_snapshots(&it)) else {
                 break;
             };
-            // Before the queue: time that is spent waiting for the receiver is no work.
+            // Throttle before enqueueing, so that time spent waiting for the receiver does not
+            // count as work.
             throttle.rest(urgency);
             if queue.blocking_send(read).is_err() {
                 break;

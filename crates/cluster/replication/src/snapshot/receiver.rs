@@ -1,5 +1,5 @@
-//! How a follower answers one round of a snapshot: it checks the leader, and passes the pieces to the
-//! task of that snapshot.
+//! Handles one round of a snapshot transfer on the follower, by validating the leader and passing
+//! the pieces to the snapshot's receiving task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::runtime;
 use crate::security::identity::NodeId;
 use crate::snapshot::incoming::Inlet;
 
-/// What a leader says about its snapshot.
+/// The decoded header with which a leader describes its snapshot.
 pub(super) struct Head {
     pub leader: NodeId,
     pub term: Term,
@@ -74,7 +74,7 @@ impl Listener {
                 Ok(Some(snapshot_part::Part::Head(_))) => {
                     return Err(invalid("a snapshot has two headers"));
                 }
-                // A broken round is a short one.
+                // Treat an interrupted round like a short one, and report the position reached.
                 Ok(None) | Err(_) => {
                     let body = Some(proto::answer::Body::Received(inlet.position().await?));
                     return Ok(proto::Answer { body, ..reply(Response::Refused) });
@@ -83,7 +83,8 @@ impl Listener {
         }
     }
 
-    /// The task of a snapshot, which is started if necessary. `None` if the replica does not need it.
+    /// Returns the receiving task for a snapshot, starting it if necessary. Returns `None` if the
+    /// replica does not need the snapshot.
     async fn inlet(
         &self,
         replica: &Arc<Replica>,
@@ -100,7 +101,8 @@ impl Listener {
         }
         let permit = replica.gate.begin_snapshot(head.term, base.index).await;
         let permit = permit.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        // Old records must not overwrite newer ones. No entry is applied while the permit is held.
+        // Skip a snapshot that the log already covers, because its records could overwrite newer
+        // ones. This check cannot race, since no entry is applied while the permit is held.
         if is_in_log(replica.log.as_ref(), base) {
             // The records may be here but not yet durable, for example after an installation whose
             // sync failed.
@@ -136,7 +138,7 @@ impl From<Error> for Status {
     }
 }
 
-/// Whether this replica can reach the snapshot's state from its own log.
+/// Returns whether this replica can reach the snapshot's state from its own log.
 fn is_in_log(log: &dyn EntryLog, base: EntryId) -> bool {
     log.state().applied.is_some_and(|applied| applied.index >= base.index)
         || log.id_at(base.index) == Some(base)

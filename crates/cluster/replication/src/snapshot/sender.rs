@@ -1,13 +1,17 @@
-//! How a leader sends a snapshot: in rounds, each of which is one call that the follower answers
-//! with its position.
+//! Sends a snapshot from the leader to a follower.
+//!
+//! The transfer proceeds in *rounds*. Each round is one call, to which the follower responds with
+//! the position that it has reached. After a broken connection, the leader asks for that position
+//! and resumes from there.
 //!
 //! ```text
 //!  head, pieces ─▶ position     head, pie╳     head ─▶ position     head, pieces ─▶ position     head, end ─▶ installed
 //! ```
 //!
 //! # Invariants
-//! - A chunk is kept until the follower has confirmed all of it. So nothing is read twice.
-//! - A round with pieces begins at a position that the follower has reported since the last break.
+//! - A chunk is retained until the follower has confirmed all of it, so nothing is read twice.
+//! - A round that carries data starts at a position that the follower has reported since the last
+//!   interruption.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,18 +32,21 @@ use crate::raft::replica::Replica;
 use crate::runtime;
 use crate::snapshot::reader::{self, Read};
 
-/// Maximum bytes of a piece. A break loses only the piece that it cuts.
+/// Maximum size of one piece of a chunk, in bytes. A broken connection loses only the piece that it
+/// interrupts.
 const PIECE: usize = 32 << 10;
-/// Bytes of the first round. Later ones adapt to the link.
+/// Number of bytes to send in the first round. Later rounds adapt to the speed of the link.
 const FIRST_ROUND: usize = 512 << 10;
 const LONGEST_ROUND: usize = 16 << 20;
-/// A broken snapshot is kept for a second for each of these bytes that would be sent again,
+/// An interrupted snapshot is retained for one second per this many bytes that would otherwise have
+/// to be resent.
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
-/// for at least `snapshot_idle`, and at most this many times as long.
+/// Upper limit for how long an interrupted snapshot is retained, as a multiple of `snapshot_idle`.
+/// The lower limit is `snapshot_idle` itself.
 pub(super) const MAX_TIMEOUT: u32 = 10;
 
-/// Sends a snapshot to a follower, and passes its answer to Raft. Suspends it if this node no longer
-/// leads, or the follower has left.
+/// Sends a snapshot to a follower and passes the response to Raft. The transfer is suspended if
+/// this node loses leadership or the follower leaves the group.
 pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: Ticket) {
     let suspended = replica.transfers.suspended.lock().remove(&ticket.to);
     let mut outgoing = suspended.filter(|outgoing| outgoing.can_resume(&replica));
@@ -52,8 +59,8 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
             return;
         }
     }
-    // A leader that needs this follower for its majority steps down during a break, and is elected
-    // again after it.
+    // Keep the snapshot for a while. A leader that needs this follower for its quorum steps down
+    // during an outage and is re-elected afterwards.
     let Some(outgoing) = outgoing else { return };
     let limit = outgoing.timeout();
     let mark = (outgoing.head.id, outgoing.rounds);
@@ -106,7 +113,8 @@ async fn send(
     }
 }
 
-/// Whether the snapshot cannot continue. No broken connection has these codes.
+/// Returns whether `status` means that the snapshot cannot be resumed. A broken connection never
+/// produces these codes.
 fn is_refusal(status: &Status) -> bool {
     use Code::{Aborted, FailedPrecondition, InvalidArgument};
     matches!(status.code(), Aborted | FailedPrecondition | InvalidArgument)
@@ -116,17 +124,17 @@ fn is_refusal(status: &Status) -> bool {
 pub(super) struct Outgoing {
     head: proto::SnapshotHead,
     base: EntryId,
-    /// How many snapshots this replica had received when it began.
+    /// The number of snapshots that this replica had itself received when the transfer started.
     snapshots: Option<u64>,
-    /// `None` once all chunks are read.
+    /// The source of further chunks, or `None` once all have been read.
     reader: Option<mpsc::Receiver<Read>>,
-    /// What the follower reported last.
+    /// The position that the follower last reported.
     position: SnapshotPosition,
-    /// Whether the last round has no answer, so that the follower may be elsewhere.
+    /// Whether the last round got no response, in which case the follower's position is unknown.
     is_broken: bool,
-    /// The chunks from that of `position` on.
+    /// The chunks that the follower has not fully confirmed, starting with the one at `position`.
     unconfirmed: VecDeque<Bytes>,
-    /// Bytes of all earlier chunks.
+    /// Total size of the fully confirmed chunks, in bytes.
     earlier_bytes: u64,
     rounds: u64,
     round_bytes: usize,
@@ -166,8 +174,9 @@ impl Outgoing {
         })
     }
 
-    /// Whether only entries have changed the records since the base, the log still has them, and
-    /// none of them has changed the members.
+    /// Returns whether the transfer can be resumed. This requires that only log entries have
+    /// changed the records since the base, that the log still contains them, and that none of them
+    /// changed the membership.
     fn can_resume(&self, replica: &Replica) -> bool {
         let state = replica.log.state();
         replica.gate.snapshots() == self.snapshots
@@ -179,18 +188,20 @@ impl Outgoing {
         self.earlier_bytes + self.position.offset
     }
 
-    /// How long a break may last. The leader purges no entry after the base meanwhile.
+    /// Returns how long an interruption may last before the snapshot is abandoned. During that
+    /// time, the leader does not purge entries after the base.
     fn timeout(&self) -> Duration {
         let worth = Duration::from_secs(self.confirmed_bytes() / BYTES_WORTH_A_SECOND);
         worth.clamp(self.idle, self.idle * MAX_TIMEOUT)
     }
 
-    /// Sends one round. Returns the answer for Raft, if it was the last one.
+    /// Sends one round of the snapshot. Returns the response for Raft if this was the final round.
     async fn round(&mut self, peer: &Peer) -> Result<Option<Response>, Status> {
         self.rounds += 1;
         let only_asks = std::mem::replace(&mut self.is_broken, true);
         let ends = !only_asks && self.reader.is_none() && self.unconfirmed.is_empty();
-        // An installation may remove many records. Keep-alive messages detect a dead connection.
+        // Allow the final round much more time, because installation may delete many records.
+        // Keep-alive messages still detect a dead connection.
         let within = if ends { self.idle.saturating_mul(1_000) } else { self.idle };
         let begun = Instant::now();
         let goal = self.idle / 8;
@@ -214,7 +225,8 @@ impl Outgoing {
                 answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
             }
         };
-        // Buffers take megabytes at once, which a slow link cannot deliver within the timeout.
+        // Adapt the round size, because network buffers instantly absorb megabytes that a slow link
+        // cannot deliver within the timeout.
         if begun.elapsed() > 2 * goal {
             self.round_bytes = (self.round_bytes / 2).max(PIECE);
         } else if begun.elapsed() < goal && answer.is_ok() && !only_asks {
@@ -227,7 +239,7 @@ impl Outgoing {
         }
     }
 
-    /// Queues the pieces of one round. May be cancelled at any time.
+    /// Queues the pieces of one round. This is safe to cancel at any point.
     async fn put_pieces(
         &mut self,
         parts: &mpsc::Sender<proto::SnapshotPart>,
@@ -278,6 +290,6 @@ impl Outgoing {
 }
 
 async fn put(parts: &mpsc::Sender<proto::SnapshotPart>, part: Part) {
-    // If the call has ended, its result says why.
+    // Ignore send errors. If the call has already finished, its result reports the reason.
     let _ = parts.send(proto::SnapshotPart { part: Some(part) }).await;
 }

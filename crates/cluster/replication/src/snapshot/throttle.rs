@@ -1,5 +1,5 @@
-//! Pauses while replicas are sent or removed, so that clients keep the CPU and the disk. The less
-//! redundancy a shard has left, the shorter are the pauses.
+//! Throttles the copying and removal of replicas, to leave CPU and disk capacity for clients. The
+//! less redundancy a shard has left, the shorter the pauses are.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,17 +10,19 @@ use crate::raft::replica::Replica;
 use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 
-/// A voter that lacks more committed entries could not replace another one at once.
+/// A voter that lags by more than this many committed entries cannot immediately replace another
+/// one.
 const MAX_LAG: u64 = 4096;
-/// With [`Urgency::Degraded`], pauses are this many times shorter: at most as long as the work.
+/// Factor by which pauses are shortened under [`Urgency::Degraded`], which makes them at most as
+/// long as the work itself.
 const DEGRADED_DIVISOR: u32 = 16;
 
-/// How much a shard needs a copy.
+/// How urgently a shard needs an additional replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// All voters are sound, and one may fail.
+    /// All voters are healthy, and the shard can tolerate a failure.
     Routine,
-    /// A voter is missing, and one more may fail.
+    /// A voter is missing, but the shard can still tolerate another failure.
     Degraded,
     /// The shard is down, or would be after one more failure.
     Critical,
@@ -56,7 +58,7 @@ impl Throttle {
         Throttle(CpuThrottle::start())
     }
 
-    /// Call this after each piece of work. Blocks.
+    /// Sleeps to throttle the calling thread. Call this after each unit of work.
     pub fn rest(&mut self, urgency: Urgency) {
         #[cfg(feature = "simulation")]
         if crate::simulation::Host::current().is_some() {

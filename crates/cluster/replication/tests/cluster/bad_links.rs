@@ -1,4 +1,4 @@
-//! A snapshot arrives over a link that is slow or breaks, and little of it is sent twice.
+//! Tests that a snapshot gets through a slow or unreliable link with little data being sent twice.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use crate::harness::{Cluster, Process, eventually};
 
 const VALUES: u64 = 100;
-/// Bytes of the shard. One value has half of them.
+/// Total size of the shard in bytes. A single value accounts for half of it.
 const SIZE: u64 = 4_000_000;
 
-/// The way to one node.
+/// A TCP proxy to one node that injects delays and connection failures.
 struct Link {
-    /// In each direction.
+    /// The one-way latency, applied in both directions.
     delay: Duration,
     /// Each connection breaks after it has carried this many bytes.
     lifetime: u64,
@@ -52,7 +52,7 @@ impl Link {
         self.limit.store(u64::MAX, Ordering::SeqCst);
     }
 
-    /// From now on `from` reaches `to` over this link.
+    /// Routes all further traffic from `from` to `to` through this link.
     async fn connect(self: &Arc<Self>, from: &Process, to: NodeId, address: String) {
         let link = Arc::clone(self);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -124,7 +124,7 @@ async fn fill(cluster: &Cluster) {
     }
 }
 
-/// A leader that copies its shard to a new node over `link`.
+/// Returns a cluster whose leader has started copying its shard to a new node over `link`.
 async fn copying(link: &Arc<Link>) -> Cluster {
     let mut cluster = Cluster::on_sockets(1).await;
     fill(&cluster).await;
@@ -140,7 +140,7 @@ async fn await_installed(cluster: &Cluster) {
     eventually(has_all).await.expect("the snapshot is installed");
 }
 
-/// Changes keys that were sent and keys that were not, and moves all others.
+/// Modifies both sent and unsent keys, and relocates all others by compacting the stores.
 async fn disturb(cluster: &Cluster) {
     let mut batch = WriteBatch::new();
     batch.remove("0").set("1", "changed").remove("98").set("99", "changed").set("new", "1");
@@ -196,7 +196,7 @@ async fn a_restarted_leader_replaces_its_unfinished_snapshot() {
     assert_eq!(cluster.agree().await.len() as u64, VALUES);
 }
 
-/// The follower is needed for a majority, so each long break ends the term.
+/// The quorum depends on the follower, so every long interruption makes the leader step down.
 #[tokio::test(start_paused = true)]
 async fn a_leader_continues_after_it_is_elected_again() {
     let timing = Timing { snapshot_idle: 30_000, ..Timing::quick() };

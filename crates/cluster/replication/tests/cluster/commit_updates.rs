@@ -1,4 +1,4 @@
-//! When followers learn that an entry is committed.
+//! Tests for when followers learn that an entry is committed.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use aryavarth_replication::{Basis, Timing};
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 
-/// A timing without heartbeats during the test. A commit update is sent alone after an eighth of the
-/// heartbeat interval.
+/// Returns timing with heartbeats too far apart to occur during the test. A standalone commit
+/// update is sent after an eighth of the heartbeat interval.
 fn slow(heartbeat: Duration) -> Timing {
     let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap();
     let election_min = 3 * heartbeat;
@@ -15,7 +15,7 @@ fn slow(heartbeat: Duration) -> Timing {
     Timing { heartbeat, election_min, election_max, ..Timing::quick() }
 }
 
-/// No commit update is sent alone during the test.
+/// Returns timing so slow that no standalone commit update is sent during the test.
 fn far_apart() -> Timing {
     slow(TIMEOUT * 20)
 }
@@ -58,7 +58,8 @@ async fn a_commit_update_is_sent_alone_if_no_entry_follows() {
     assert_eq!(cluster.agree().await.len(), 1);
 }
 
-/// Otherwise a read from the follower and then from the leader would go back in time.
+/// If a follower applied an entry first, reading from it and then from the leader would appear to
+/// go back in time.
 #[tokio::test(start_paused = true)]
 async fn a_follower_applies_no_entry_before_the_leader() {
     let cluster = Cluster::start(3).await;
@@ -71,7 +72,7 @@ async fn a_follower_applies_no_entry_before_the_leader() {
     let value = |process: &Process| process.records().remove(&b"key"[..]);
     let is_committed = || (group.status().lag() > 0).then_some(());
     eventually(is_committed).await.expect("the followers have it");
-    // Long enough for many heartbeats, each with a commit update.
+    // Wait long enough for many heartbeats, each of which could carry a commit update.
     tokio::time::sleep(Duration::from_secs(1)).await;
     for process in &cluster.processes {
         assert_eq!(value(process).as_deref(), Some(&b"old"[..]));

@@ -1,4 +1,4 @@
-//! Elections and leadership transfers lose no acknowledged write.
+//! Tests that elections and leadership transfers never lose an acknowledged write.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::harness::{Cluster, SHARD, TIMEOUT, batch, eventually, role};
 
-/// Milliseconds from a campaign until the test has seen a write of the new leader: four round trips,
-/// four syncs, and one interval of `eventually`.
+/// Time in milliseconds from the start of an election until the test observes a write by the new
+/// leader. It covers four round trips, four syncs and one polling interval of `eventually`.
 const TAKEOVER: u64 = 4 * 2 + 4 * 2 + 10;
 
 #[track_caller]
@@ -30,7 +30,7 @@ async fn many_entries_share_a_sync() {
     let before = store.syncs();
     propose_a_thousand_batches(&cluster).await;
     let syncs = store.syncs() - before;
-    // Most of them are those of new segments, which are tiny here.
+    // Most of these syncs come from creating new segments, which are tiny in this test.
     assert!(syncs < 150, "{syncs} syncs");
 }
 
@@ -102,7 +102,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
         }
     }
     assert!((1..20).contains(&acknowledged), "{acknowledged}");
-    // It comes back without what it had not synced, and is like the others.
+    // The old leader restarts without its unsynced writes and converges with the other replicas.
     cluster.start_node(config, store).await;
     cluster.put("again", "1").await;
     let records = cluster.agree().await;
@@ -119,7 +119,8 @@ async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
     let killed = Instant::now();
     cluster.kill(leader);
     cluster.put("after", "1").await;
-    // The lease began with the last write. The first follower campaigns one turn after its end.
+    // The lease started with the last write, and the first follower campaigns one turn after it
+    // expires.
     let lease = slow.election_max;
     let turn = slow.heartbeat / 2;
     assert_took(killed, lease + turn..=lease + turn + TAKEOVER);
@@ -178,7 +179,7 @@ async fn a_leader_continues_after_a_failed_transfer() {
     assert!(matches!(refused, Err(Error::TransferTimedOut { node }) if node == to), "{refused:?}");
     let leads = eventually(|| old.group().is_leader().then_some(())).await;
     leads.expect("it leads on");
-    // The time that a node has to take over, and an election without a time-out before it.
+    // Expect the transfer timeout, followed immediately by an election.
     let limit = cluster.timing.election_min;
     assert_took(before, limit..=limit + TAKEOVER);
     let now = old.group().status().leadership.term;
@@ -241,7 +242,7 @@ async fn reads_are_answered_by_lease_and_by_read_index() {
     }
     let follower = &cluster.processes[(leader + 1) % 3];
     assert!(follower.group().lease().is_none());
-    // A follower that has applied what the leader names is as good.
+    // A follower can also serve the read once it has applied the leader's read index.
     let index =
         cluster.processes[leader].run(async move { group.read_index().await }).await.unwrap();
     assert!(index >= written);
@@ -251,7 +252,8 @@ async fn reads_are_answered_by_lease_and_by_read_index() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_leader_does_not_continue_its_old_term() {
-    // It may have lost entries that it had sent: their names must not be given to others.
+    // A restarted leader may have lost entries that it already sent, so it must not reuse their
+    // ids.
     let mut cluster = Cluster::start(1).await;
     cluster.put("k", "1").await;
     let before = cluster.processes[0].group().status().leadership.term;
@@ -261,7 +263,8 @@ async fn a_restarted_leader_does_not_continue_its_old_term() {
     assert!(cluster.processes[0].group().status().leadership.term > before);
 }
 
-/// Without that its shards would have one copy less, and the next node to fail would stop them.
+/// If the restored follower never caught up, its shards would be one replica short, and the next
+/// node failure would make them unavailable.
 #[tokio::test(start_paused = true)]
 async fn a_follower_with_a_restored_old_disk_catches_up() {
     let mut cluster = Cluster::start(3).await;
@@ -306,7 +309,8 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     let failing = cluster.processes.remove(leader);
     failing.store.fail_syncs();
     let outcome = failing.group().propose(batch("k", "2"), Basis::Anything);
-    // Its sync fails before the answers of the followers arrive, but they have the entry.
+    // The leader's sync fails before the followers' responses arrive, but the followers do store
+    // the entry.
     let error = outcome.await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     eventually(|| failing.node().failure()).await.expect("the failure is known");

@@ -1,4 +1,4 @@
-//! A cluster for tests.
+//! A harness that runs a cluster of nodes inside a test.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -20,27 +20,28 @@ use crate::network::Links;
 pub const SHARD: ShardId = ShardId(1);
 /// How long anything may take before a test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a simulated disk takes, in milliseconds.
+/// The latencies of the simulated disk, in milliseconds.
 pub const PACE: Pace = Pace { sync: 2..=2, work: 0..=0 };
 
-/// The timing for real connections: no timeout passes during a test, however slow the machine is.
+/// Returns timing for tests with real connections, with timeouts so long that none expires even on
+/// a slow machine.
 pub fn without_timeouts() -> Timing {
     Timing { heartbeat: 50, ..Timing::scaled_to(10 * TIMEOUT) }
 }
 
-/// A host whose clock agrees with that of the test.
+/// Creates a simulated host whose clock matches the test's clock.
 fn new_host() -> Host {
     let test = Host::current().expect("the cluster is simulated");
     Host::new(test.random(), test.now(), 1_000_000, PACE)
 }
 
-/// Runs the tasks of a node.
+/// The real or simulated runtime that executes a node's tasks.
 enum Machine {
     Threads(Runtime),
     Simulated(Host, SimNetwork),
 }
 
-/// A node. Dropping it is like killing its process.
+/// A running node. Dropping it is equivalent to killing its process.
 pub struct Process {
     node: Option<Arc<Node>>,
     pub store: SimStore,
@@ -49,7 +50,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a node with threads of its own, and real connections.
+    /// Starts a node with its own threads and real network connections.
     pub async fn start_on_sockets(config: NodeConfig, store: SimStore) -> Process {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -143,9 +144,9 @@ impl Drop for Process {
     }
 }
 
-/// The settings of node `number`, on an address and a port that no other test uses.
+/// Returns the configuration of node `number`, with an address and port that no other test uses.
 pub fn config(number: u8, port: u16) -> NodeConfig {
-    // Each node of each test needs a configuration.
+    // Install the panic hook here, because every test calls this function for each of its nodes.
     aryavarth_testkit::exit_on_panic_in(|| tokio::task::try_id().is_some());
     NodeConfig {
         identity: Identity {
@@ -177,12 +178,12 @@ pub struct Cluster {
 struct Simulation {
     network: SimNetwork,
     links: Arc<Links>,
-    /// Gives the simulated time to the calls that the test itself makes to groups.
+    /// Makes calls from the test itself into the groups use simulated time.
     _host_of_test: Entered,
 }
 
 impl Cluster {
-    /// `size` simulated nodes that form one group. Tokio's clock must be paused.
+    /// Starts `size` simulated nodes that form one group. Tokio's clock must be paused.
     pub async fn start(size: u8) -> Cluster {
         Cluster::start_with(size, Timing::quick()).await
     }
@@ -199,7 +200,7 @@ impl Cluster {
         Cluster { processes: Vec::new(), port: 1, tls: None, timing, simulation }
     }
 
-    /// `size` nodes with real connections.
+    /// Starts `size` nodes that form one group over real connections.
     pub async fn on_sockets(size: u8) -> Cluster {
         Cluster::on_sockets_with(size, None, without_timeouts()).await
     }
@@ -221,7 +222,7 @@ impl Cluster {
         self
     }
 
-    /// Starts a node on its store. It becomes the last of `processes`.
+    /// Starts a node on `store` and appends it to `processes`.
     pub async fn start_node(&mut self, config: NodeConfig, store: SimStore) -> &Process {
         let process = match &self.simulation {
             Some(it) => Process::start_simulated(config, store, it.network.clone()).await,
@@ -261,7 +262,7 @@ impl Cluster {
         process
     }
 
-    /// The index of the leader, once it is ready.
+    /// Waits until a leader is ready and returns its index in `processes`.
     pub async fn leader(&self) -> usize {
         let found =
             eventually(|| self.processes.iter().position(|process| process.group().is_leader()));
@@ -273,7 +274,7 @@ impl Cluster {
         self.processes.remove(place).kill()
     }
 
-    /// Writes through the leader until a write is acknowledged.
+    /// Writes a key through the current leader, retrying until the write is acknowledged.
     pub async fn put(&self, key: &str, value: &str) -> EntryIndex {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -285,7 +286,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes have the same records, and gives them.
+    /// Waits until all nodes have identical records, and returns those records.
     pub async fn agree(&self) -> Records {
         let agreed = eventually(|| {
             let mut all = self.processes.iter().map(Process::records);

@@ -1,4 +1,4 @@
-//! Many groups without writes.
+//! Tests for nodes with many groups that receive no writes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Process, SHARD, eventually};
 
 const GROUPS: u16 = 128;
 
-/// Three nodes, of which the first leads all groups.
+/// Starts three nodes with `groups` idle groups, all led by the first node.
 async fn idle_cluster(groups: u16) -> Cluster {
     let mut cluster = Cluster::without_nodes(Timing::default());
     for number in 1..=3 {
@@ -39,7 +39,7 @@ async fn await_idle(cluster: &Cluster) {
     eventually(periods).await.expect("all groups become idle");
 }
 
-/// The terms of the groups for which a node has a lease.
+/// Returns the term of each group for which the node holds a lease.
 fn leases(process: &Process) -> Vec<u64> {
     process.node().groups().iter().filter_map(Group::lease).map(|lease| lease.term.0).collect()
 }
@@ -60,7 +60,8 @@ async fn idle_groups_keep_their_leases_with_few_messages_and_no_steps() {
     assert_eq!(cluster.agree().await.len(), 1);
 }
 
-/// With this delay, the pre-votes of a fifth of the groups cross.
+/// With the network delay used here, the two followers send pre-votes simultaneously in a fifth of
+/// the groups.
 #[tokio::test(start_paused = true)]
 async fn each_group_replaces_a_lost_leader_in_one_election_and_is_idle_again() {
     let mut cluster = idle_cluster(GROUPS).await;

@@ -1,5 +1,5 @@
-//! Groups whose nodes run in one process. Time and network are simulated, except in tests of the
-//! connections themselves.
+//! Integration tests for Raft groups whose nodes all run in one process. Time and the network are
+//! simulated, except in tests of the connections themselves.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod bad_links;

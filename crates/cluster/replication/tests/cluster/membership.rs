@@ -1,4 +1,4 @@
-//! Voters and learners are added and removed.
+//! Tests for adding and removing voters and learners.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn a_fourth_node_catches_up_and_gets_a_vote() {
     assert_eq!(status.members.len(), 4);
     assert!(!status.changing);
     assert!(status.members.iter().all(|member| member.role == MemberRole::Voter));
-    // Three of four are a majority, two are not.
+    // The remaining three of four voters still form a majority.
     let leader = cluster.leader().await;
     let other = (leader + 1) % 4;
     cluster.kill(other);
@@ -55,7 +55,8 @@ async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
     let change = cluster.processes[leader].run(async move { group.set_voters(&left).await });
     change.await.unwrap();
     let gone = cluster.processes.remove(leader);
-    // It leads until its removal is known, and not for long after.
+    // The removed node remains the leader until its removal is committed, and steps down soon
+    // afterwards.
     eventually(|| (role(&gone) != Role::Leader).then_some(())).await.expect("it steps down");
     cluster.put("k", "2").await;
     assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
@@ -79,7 +80,8 @@ async fn only_voters_vote_and_only_the_leader_changes_members() {
     assert!(matches!(lead.initialize(&members).await, Err(Error::Change { .. })));
 }
 
-/// For a follower that was cut off before a removal, the node that was removed is the voter it was.
+/// A follower that was partitioned before another node's removal still regards that node as a
+/// voter, so it must not be able to win with that node's vote.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_returns_empty_votes_as_before() {
     let mut cluster = Cluster::start(3).await;
@@ -136,7 +138,8 @@ async fn the_next_leader_completes_a_membership_change() {
     let begun = old.run(async move {
         group.add_learner(node, &address).await?;
         wait_caught_up(&group, node).await;
-        // Its first half is on its way once this was polled; no voter is left for the second.
+        // Polling once proposes the joint configuration. The future is then dropped, so nothing
+        // proposes the second step.
         let mut change = group.set_voters(&wanted);
         let polled = tokio::time::timeout(Duration::ZERO, &mut change).await;
         Ok::<_, Error>(polled.is_err())
@@ -156,7 +159,7 @@ async fn the_next_leader_completes_a_membership_change() {
     eventually(is_half_done).await.unwrap_or_else(|| panic!("{:?}", role()));
     let group = next.group();
     next.run(async move { group.finish_change().await }).await.unwrap();
-    // What is shown of a group follows what it does.
+    // The reported status can lag slightly behind the group's actual state.
     let is_whole = || (role() == (false, voters.clone())).then_some(());
     eventually(is_whole).await.unwrap_or_else(|| panic!("{:?}", role()));
     let group = next.group();

@@ -15,9 +15,9 @@ pub struct Links {
     pub arrived: Mutex<BTreeSet<Kind>>,
     /// The number of heartbeats that have arrived.
     pub heartbeats: Mutex<u64>,
-    /// Added to the time of each message.
+    /// Extra latency added to every message.
     pub delay: Mutex<Duration>,
-    /// The bytes of snapshots that have arrived.
+    /// The total size of the snapshot chunks that have arrived, in bytes.
     pub snapshot_bytes: Mutex<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Network partitions, complete and partial.
+//! Tests for complete and partial network partitions.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ async fn two_of_five_are_no_majority() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_reaches_a_minority_is_replaced() {
-    // Of five, one is gone. The leader reaches only one other, which the remaining two need.
+    // One of five nodes is down. The leader can reach only one other node, whose vote the remaining
+    // two need to elect a new leader.
     let mut cluster = Cluster::start(5).await;
     cluster.put("k", "1").await;
     let leader = cluster.leader().await;
@@ -52,7 +53,7 @@ async fn an_isolated_leader_returns_without_an_election() {
     let old = &cluster.processes[place];
     let others = [&cluster.processes[(place + 1) % 3], &cluster.processes[(place + 2) % 3]];
     cluster.cut(old, &others);
-    // It may still take a write, and can never acknowledge it.
+    // The isolated leader may still accept a write, but can never acknowledge it.
     let lost = old.group().propose(batch("k", "lost"), Basis::Anything);
     let next = eventually(|| others.iter().find(|other| other.group().is_leader()));
     let next = next.await.expect("the others elect a leader");

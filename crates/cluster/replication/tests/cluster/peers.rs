@@ -1,4 +1,4 @@
-//! Which nodes may connect to each other.
+//! Tests for authentication between nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -89,7 +89,7 @@ async fn unknown_nodes_are_refused_with_the_cause() {
     for (place, (change, expected)) in (3..).zip(cases) {
         let mut config = cluster.config(2);
         change(&mut config);
-        // An address of its own, so that no earlier connection is in the way.
+        // Use a fresh address so that earlier connections do not interfere.
         config.listen = cluster.config(place).listen;
         let stranger = start(config).await;
         match hello(&stranger, member).await {
@@ -126,13 +126,13 @@ async fn a_handshake_ends_after_five_cluster_timeouts() {
     let began = tokio::time::Instant::now();
     let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The beginning of a TLS record.
+    // Send only the first bytes of a TLS record.
     stream.write_all(&[22, 3, 1]).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap(), 0);
     assert!(began.elapsed() >= Duration::from_millis(500));
 }
 
-/// An HTTP/2 client that skips the handshake.
+/// A plain HTTP/2 client that skips the handshake must not be served.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_read_before_the_handshake() {
     let cluster = Cluster::on_sockets(1).await;
@@ -165,7 +165,7 @@ async fn a_member_with_a_wrong_secret_is_excluded() {
     let leader = cluster.leader().await;
     let (mut config, store) = cluster.kill((leader + 1) % 3);
     config.secret = Secret::new("guess");
-    // So that it campaigns during the test.
+    // Use short timeouts so that the node starts an election during the test.
     config.timing = Timing::quick();
     let stranger = Process::start_on_sockets(config, store).await;
     cluster.put("k", "2").await;
@@ -221,7 +221,8 @@ fn certificates() -> (Tls, Tls) {
     let ours = authority();
     let theirs = authority();
     let mut foreign = issue(&theirs);
-    // It believes our authority, but its own certificate is of another one.
+    // The foreign node trusts our certificate authority, but its own certificate was issued by a
+    // different one.
     foreign.authorities = vec![ours.der().clone()];
     let tls = |certificates| Tls::new(certificates).unwrap().with_peer_name("peer.aryavarth");
     (tls(issue(&ours)), tls(foreign))

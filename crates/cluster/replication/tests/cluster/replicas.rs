@@ -1,6 +1,6 @@
-//! Replicas without Raft: random steps of two nodes. After each step, a replica that has applied an
-//! entry must have the contents of the shard after that entry, and removed replicas must leave no
-//! keys.
+//! A model-based test of replica storage that applies random operations to two nodes, without
+//! running Raft. After each step, every replica must contain exactly the shard's contents as of its
+//! last applied entry, and removed replicas must have left no keys behind.
 //!
 //! ```text
 //!  what was committed ─▶ copy, apply, purge ─▶ node 0 ─ snapshot ─▶ node 1 ◀─ overruled entries
@@ -22,36 +22,37 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
-/// Two keys for each shard that there may be.
+/// The test keys, two for each possible shard.
 const KEYS: Range<u16> = 0..8;
 const SHARDS: Range<u16> = 1..5;
 const NODES: Range<usize> = 0..2;
-/// What the server has under its own keys is not compared.
+/// The first byte of reserved internal keys, which are excluded from comparisons.
 const RESERVED: u8 = 0;
 
 type Effects = Vec<(u16, Option<usize>)>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Commits an entry of the shard that has the first of these keys.
+    /// Commits an entry in the shard that owns the first of these keys.
     Commit(Effects),
-    /// Commits that a shard is split off the one that has its keys.
+    /// Commits a split that creates the given shard from the one that currently owns its keys.
     Split(u16),
     /// A node receives more committed entries of a shard.
     Copy(usize, u16, usize),
     /// A node receives an entry that will be truncated.
     Overrule(usize, u16, Effects),
-    /// A node applies its entries of a shard, except the last ones.
+    /// A node applies its entries for a shard, except for the given number of most recent ones.
     Apply(usize, u16, usize),
-    /// A node purges its applied entries, except the last ones.
+    /// A node purges its applied entries, except for the given number of most recent ones.
     Purge(usize, u16, usize),
     /// A node begins to receive a snapshot from the other one.
     Send(usize, u16),
-    /// The snapshots that a node is receiving are complete.
+    /// A node finishes installing the snapshots that it is receiving.
     Install(usize),
     /// The snapshots that a node is receiving are aborted.
     CutOff(usize),
-    /// The second node drops a replica, and is killed before its keys are removed or not.
+    /// The second node drops a replica. If the flag is set, the node is killed before the keys are
+    /// removed.
     Drop(u16, bool),
     /// A node learns which shards exist.
     Hear(usize),
@@ -85,10 +86,11 @@ fn step() -> impl Strategy<Value = Step> {
 
 type Values = BTreeMap<u16, String>;
 
-/// What was committed in a group: each entry, and what the shard has after it.
+/// The committed entries of a group, each with the shard's contents after that entry.
 type Committed = Vec<(EntryId, Arc<WriteBatch>, Values)>;
 
-/// The shard that has a key, or would have another shard's, if there are these.
+/// Returns the shard that owns the keys of shard `home`, given that only the shards in `open`
+/// exist.
 fn owner(open: &BTreeSet<ShardId>, home: u16) -> ShardId {
     open.range(..=ShardId(home)).next_back().copied().unwrap_or(ShardId(1))
 }
@@ -101,21 +103,22 @@ fn home(key: u16) -> u16 {
     SHARDS.start + key / 2
 }
 
-/// Which key this is.
+/// Parses the number of a test key.
 fn number(key: &[u8]) -> u16 {
     std::str::from_utf8(key).unwrap().parse().unwrap()
 }
 
 struct Node {
     disk: SimDisk,
-    /// Never closed: a kill is what is tried here.
+    /// The store is never closed cleanly, because the test simulates killing the process.
     store: ManuallyDrop<KvStore>,
     data: EngineStore,
-    /// The shards it knows of.
+    /// The shards that this node knows to exist.
     open: Arc<Mutex<BTreeSet<ShardId>>>,
-    /// Snapshots that it is getting, and where they stand.
+    /// The snapshots that this node is receiving, each with its base entry.
     incoming: BTreeMap<ShardId, (Box<dyn ShardInstall>, EntryId)>,
-    /// Replicas that are nothing whole before they have applied this entry.
+    /// Replicas that an aborted snapshot has left inconsistent, each with the entry that it must
+    /// apply to become consistent again.
     mixed: BTreeMap<ShardId, EntryIndex>,
 }
 
@@ -154,7 +157,8 @@ impl Node {
         self.data.log(shard).unwrap().state().applied
     }
 
-    /// Whether a replica here has yet to come to where `shard` is split off it.
+    /// Returns whether a local replica still contains the keys of `shard` because it has not yet
+    /// applied the corresponding split.
     fn covers(&self, shard: ShardId) -> bool {
         self.data.shards().into_iter().filter(|here| *here < shard).any(|here| {
             let splits = self.data.known_splits(here);
@@ -170,7 +174,7 @@ impl Node {
         let mixed = std::mem::take(&mut self.mixed);
         *self = open(self.disk.crashed_image(CrashPlan::KillProcess), open_before);
         self.mixed = mixed;
-        // Raft finds out again what is committed.
+        // Reapply the entries, as Raft would after relearning the commit position.
         for (shard, applied) in applied {
             let log = self.data.log(shard).unwrap();
             applied.into_iter().for_each(|id| log.apply(id.index).unwrap());
@@ -200,7 +204,7 @@ impl Node {
 
 struct World {
     committed: BTreeMap<ShardId, Committed>,
-    /// Contains all committed writes.
+    /// A reference store that contains all committed writes.
     leader: ManuallyDrop<KvStore>,
     nodes: Vec<Node>,
     count: u64,
@@ -272,7 +276,8 @@ impl World {
         self.committed.insert(into, vec![(base, Arc::default(), goes)]);
     }
 
-    /// How many of a shard's committed entries a node has, once what was overruled is gone.
+    /// Truncates a node's uncommitted entries for `shard`, and returns the number of committed
+    /// entries that it has.
     fn agree(&self, node: usize, shard: ShardId) -> Option<usize> {
         let node = &self.nodes[node];
         if !node.has(shard) || node.incoming.contains_key(&shard) {
@@ -299,7 +304,7 @@ impl World {
         }
     }
 
-    /// A leader without followers logs something behind all that it has.
+    /// Appends an entry that will never commit, as an isolated leader would.
     fn overrule(&mut self, node: usize, shard: ShardId, effects: &Effects) {
         let (batch, _) = self.batch(shard, effects);
         if self.agree(node, shard) != Some(self.committed[&shard].len()) || batch.is_empty() {
@@ -313,7 +318,7 @@ impl World {
     }
 
     fn apply(&mut self, node: usize, shard: ShardId, but: usize) {
-        // Nothing that is overruled is ever known to be committed, but it need not be gone.
+        // Apply only committed entries. Entries that will never commit may still be in the log.
         let node = &mut self.nodes[node];
         if !node.has(shard) || node.incoming.contains_key(&shard) {
             return;
@@ -356,7 +361,7 @@ impl World {
             if node.covers(shard) {
                 return;
             }
-            // It is the topology that says that there is this shard, and that it is to be here.
+            // In production, the topology tells the node that this shard exists and belongs on it.
             node.open.lock().extend(self.committed.keys());
             node.data.clear(shard).unwrap();
         }
@@ -386,8 +391,9 @@ impl World {
 
     fn drop_replica(&mut self, shard: ShardId, killed: bool) {
         let node = &mut self.nodes[1];
-        // What a part of a snapshot wrote, and an older entry removed when that was applied, comes back with a kill, as it
-        // was written later. It is gone before a replica is made again.
+        // Skip replicas with a partial snapshot. A key written by that snapshot and then deleted by
+        // an older entry reappears after a kill, because it was written later. Such keys are
+        // removed before the replica is recreated.
         if !node.has(shard) || node.incoming.contains_key(&shard) || node.mixed.contains_key(&shard)
         {
             return;
@@ -454,7 +460,8 @@ impl World {
     }
 }
 
-/// A node that had both shards, and has neither any more, is sent the old one from before the split.
+/// A node that has dropped both halves of a split shard then receives a snapshot of the original
+/// shard from before the split.
 #[test]
 fn keys_from_before_a_split_are_removed_again() {
     let mut world = World::new();
@@ -480,7 +487,8 @@ fn keys_from_before_a_split_are_removed_again() {
     assert_eq!(world.nodes[1].data.shards(), [ShardId(1)]);
 }
 
-/// A shard ends where another was split off before it. A replica of it that a split has made knows that at once.
+/// A shard's range ends where a previously split-off shard begins. A replica created by a split
+/// must know this boundary immediately.
 #[test]
 fn a_new_replica_does_not_own_keys_of_later_shards() {
     let mut world = World::new();
@@ -506,7 +514,8 @@ fn a_new_replica_does_not_own_keys_of_later_shards() {
     assert!(shards.contains(&ShardId(2)) && !shards.contains(&ShardId(4)));
 }
 
-/// The next replica may be sent what its shard was before a split that the last one had applied.
+/// A new replica may receive a snapshot that predates a split that the previous replica had already
+/// applied.
 #[test]
 fn a_removed_replica_forgets_its_splits() {
     let mut world = World::new();

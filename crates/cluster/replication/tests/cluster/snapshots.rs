@@ -1,4 +1,4 @@
-//! Followers that need purged entries are sent a snapshot.
+//! Tests that followers receive a snapshot when the entries they need have been purged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,14 +83,15 @@ async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
     let records = cluster.agree().await;
     assert_eq!(records.len(), 50);
     assert!(records.keys().all(|key| key.starts_with(b"new-")));
-    // It restarts from what it was sent.
+    // The follower can restart from the snapshot that it received.
     let (config, store) = cluster.kill(2);
     cluster.start_node(config, store).await;
     cluster.put("after", "1").await;
     assert_eq!(cluster.agree().await.len(), 51);
 }
 
-/// Its installation takes a while where there is much to remove.
+/// Installing a snapshot can take a while if many old keys must be removed, so the sender may fail
+/// in the meantime.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     let mut cluster = Cluster::start(3).await;
@@ -114,7 +115,7 @@ async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     eventually(is_complete).await.expect("a snapshot comes");
     let sender = cluster.leader().await;
     cluster.kill(sender);
-    // Long enough for the other one to ask for votes.
+    // Wait long enough for the remaining node to start an election.
     tokio::time::sleep(Duration::from_millis(2 * cluster.timing.election_max)).await;
     assert!(receiver.status().purged.is_none(), "the installation is still under way");
     cluster.processes[1].set_pace(PACE);
@@ -130,7 +131,8 @@ async fn a_snapshot_contains_the_newest_members() {
     cluster.agree().await;
     let leader = cluster.leader().await;
     let (config, store) = cluster.kill((leader + 1) % 3);
-    // While it is away, a fourth node gets a vote; the change is purged everywhere.
+    // While one follower is down, a fourth node becomes a voter, and that change is then purged
+    // from every log.
     let joining = cluster.add(4).await;
     let node = joining.id();
     let address = joining.address();
@@ -174,14 +176,15 @@ async fn only_applied_entries_are_purged() {
     assert_eq!(process.records()[&b"k"[..]], b"2");
 }
 
-/// What the only voter cannot read, no other node has.
+/// If the sole voter cannot read an entry, no other node has a copy, so a new replica must be able
+/// to do without it.
 #[tokio::test(start_paused = true)]
 async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     let mut cluster = Cluster::start(1).await;
     for number in 0..50 {
         cluster.put("k", &format!("<{number}>")).await;
     }
-    // It comes back with nothing of its log in memory.
+    // Restart the node so that none of its log is cached in memory.
     let (config, store) = cluster.kill(0);
     store.rot(b"<30>");
     cluster.start_node(config, store).await;

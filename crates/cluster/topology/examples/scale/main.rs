@@ -1,14 +1,15 @@
-//! How large a cluster may be, as far as its topology, its placement and its reconciler go: prints the
-//! tables of `docs/scale.md`.
+//! Measures how the topology, placement and reconciler scale with cluster size, and prints the
+//! tables for `docs/scale.md`.
 //!
 //! ```console
 //! $ cargo run --release -p aryavarth-topology --example scale
 //! ```
 //!
-//! The first table is of clusters at rest: the bytes of the record that the meta group keeps, and the time of
-//! the functions that are called for every change. The second is of clusters to which something happens:
-//! what the reconciler does until all is as wanted again, in the model of `model.rs`. Times of functions are
-//! of this machine, those of the model are not of any.
+//! The first table covers clusters in a steady state. It shows the size of the topology record that
+//! the meta group stores, and the run time of the functions that are called on every change. The
+//! second table shows the work that the reconciler does to converge after a node is lost, added or
+//! drained, using the simulation in `model.rs`. Function timings are measured on this machine,
+//! whereas simulated times are machine-independent.
 
 #![allow(clippy::disallowed_methods, reason = "it measures, so it needs the clock")]
 #![allow(clippy::print_stdout, reason = "it prints tables")]
@@ -23,9 +24,9 @@ use aryavarth_topology::{NodeState, Result, Topology, next_step, wanted};
 use model::{Copying, LIMITS, Model, Run};
 
 const FACTOR: u8 = 3;
-/// Nodes and shards of the clusters.
+/// The cluster sizes to measure, as `(nodes, shards)`.
 const SIZES: [(u64, u16); 5] = [(3, 16), (9, 64), (30, 256), (100, 1024), (1000, 1024)];
-/// 10 TB of user data over 1024 shards, copied at 100 MB/s a node.
+/// Models 10 TB of user data spread over 1024 shards, copied at 100 MB/s per node.
 const COPYING: Copying = Copying { shard_bytes: 10_000_000_000, node_rate: 100_000_000 };
 
 fn main() -> Result<()> {
@@ -34,7 +35,8 @@ fn main() -> Result<()> {
     happenings()
 }
 
-/// The quickest of some calls, as what interrupts them is not theirs.
+/// Runs `call` repeatedly and returns the fastest time, which is the one least affected by outside
+/// interference.
 fn time<T>(mut call: impl FnMut() -> T) -> Duration {
     let begun = Instant::now();
     let mut best = Duration::MAX;
@@ -87,7 +89,8 @@ fn happenings() -> Result<()> {
     println!("|---:|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|");
     for (nodes, shards) in SIZES {
         if nodes == 1000 {
-            // A node of it has three replicas: what happens to one is no more than with 100.
+            // Skip this size. Each node holds only three replicas, so a change to one node causes
+            // no more work than with 100 nodes.
             continue;
         }
         let row = |what: &str, run| row_of(&nodes.to_string(), shards, what, run);

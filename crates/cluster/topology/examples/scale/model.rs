@@ -1,5 +1,5 @@
-//! A cluster in which every step succeeds and only copying takes long: what is left is the work of the
-//! reconciler and the limit of copies a node.
+//! An idealized cluster in which every step succeeds and only copying data is slow. This isolates
+//! the reconciler's work and the effect of the per-node limit on concurrent copies.
 //!
 //! ```text
 //!  next_step ─▶ a step, done in `STEP` ─▶ next_step ─▶ … ─▶ nothing to do
@@ -7,7 +7,8 @@
 //!       └──── as soon as a copy has arrived, 200 ms at most ◀────┘
 //! ```
 //!
-//! A node's rate is divided among as many copies as it may take part in, whether there are so many or not.
+//! Each copy gets a fixed share of a node's bandwidth: the node's rate divided by the copy limit,
+//! no matter how many copies are actually running.
 
 #![allow(clippy::disallowed_methods, reason = "it measures, so it needs the clock")]
 
@@ -20,38 +21,38 @@ use aryavarth_topology::{
     ShardId, ShardObservation, Step, Topology, next_step, spread_leaders, wanted,
 };
 
-/// As the server has them.
+/// The same reconciler limits that the server uses.
 pub const LIMITS: Limits = Limits { copies_per_node: 2 };
-/// What a step takes: an entry of a group's log, and an answer.
+/// Simulated duration of one step: committing a Raft log entry and receiving the reply.
 const STEP: Duration = Duration::from_millis(10);
-/// How often the reconciler looks.
+/// How often the reconciler polls the cluster.
 const ROUND: Duration = Duration::from_millis(200);
-/// What the meta group's copy takes: it is small.
+/// Simulated time to copy the meta group, which holds very little data.
 const META_COPY: Duration = Duration::from_millis(200);
 
-/// How much there is to copy, and how fast.
+/// The shard size and bandwidth that determine how long a copy takes.
 #[derive(Clone, Copy, Debug)]
 pub struct Copying {
     pub shard_bytes: u64,
-    /// Bytes a second that a node sends or receives.
+    /// Bytes per second that a node can send or receive.
     pub node_rate: u64,
 }
 
-/// What it took.
+/// Statistics about one run of the reconciler to convergence.
 #[derive(Debug, Default)]
 pub struct Run {
     pub steps: usize,
-    /// Steps that were changes in the meta group's log.
+    /// Number of steps that appended a change to the meta group's log.
     pub logged: usize,
     pub copies: usize,
-    /// The most copies that were under way.
+    /// Peak number of concurrent copies.
     pub most_copies: usize,
     pub hand_overs: usize,
-    /// Looks after which there was nothing to do at once.
+    /// Number of polls that found nothing to do immediately.
     pub rounds: usize,
-    /// In the model.
+    /// Simulated time until convergence.
     pub took: Duration,
-    /// In `next_step`, on this machine.
+    /// Real time spent in `next_step` on this machine.
     pub deciding: Duration,
     pub longest: Duration,
 }
@@ -61,7 +62,7 @@ pub struct Model {
     observed: Observed,
     copying: Copying,
     now: Duration,
-    /// When copies will have arrived.
+    /// The simulated time at which each in-flight copy completes.
     arrivals: BTreeMap<(ShardId, NodeId), Duration>,
 }
 
@@ -77,8 +78,8 @@ fn new_node(id: NodeId) -> Result<NewNode> {
 }
 
 impl Model {
-    /// So many nodes with everything where it is wanted, grown from one in a hundred steps at most: whom a
-    /// node shares groups with depends on how the cluster came to be.
+    /// Builds a fully converged cluster of `nodes` nodes. It is grown from a single node in at most
+    /// a hundred increments, because which nodes share groups depends on the cluster's history.
     pub fn at_rest(nodes: u64, shards: u16, factor: u8, copying: Copying) -> Result<Model> {
         let shards = ShardCount::new(shards)?;
         let factor = ReplicationFactor::new(factor)?;
@@ -122,7 +123,7 @@ impl Model {
         &self.topology
     }
 
-    /// With how many others a node shares groups.
+    /// Returns the number of other nodes that share at least one group with `node`.
     pub fn partners(&self, node: u64) -> usize {
         let node = NodeId(node);
         let groups = self.topology.groups().map(|(_, group)| &group.voters);
@@ -135,7 +136,7 @@ impl Model {
         self.observed.clone()
     }
 
-    /// A node dies for good; the groups that it led have elected others.
+    /// Marks a node as permanently lost, and elects new leaders for the groups that it led.
     pub fn die(&mut self, node: u64) {
         let node = NodeId(node);
         self.observed.nodes.insert(node, Reachability::Lost);
@@ -169,7 +170,8 @@ impl Model {
         self.topology.apply(&Change::SetNodeState { node: NodeId(node), state }).map(drop)
     }
 
-    /// Steps and time, until there is nothing left to do or to wait for.
+    /// Executes reconciler steps and advances simulated time until nothing is left to do or wait
+    /// for.
     pub fn converge(&mut self) -> Result<Run> {
         let mut run = Run::default();
         let begun = self.now;
@@ -187,7 +189,8 @@ impl Model {
                 None => {
                     run.rounds += 1;
                     let Some(&next) = self.arrivals.values().min() else { break };
-                    // Looks without a change decide the same: they are counted, not computed.
+                    // Skip ahead to the next completed copy. The polls in between would find
+                    // nothing new, so they are only counted.
                     let idle = next.saturating_sub(self.now);
                     run.rounds += (idle.as_millis() / ROUND.as_millis()) as usize;
                     self.now = self.now.max(next);
@@ -222,7 +225,7 @@ impl Model {
                 self.observation(shard).learners.remove(&node);
                 self.arrivals.remove(&(shard, node));
             }
-            // It has all shards from the beginning.
+            // The model starts with all its shards, so no split should ever be requested.
             Step::Split { shard, into } => return Err(Error::ImpossibleSplit { shard, into }),
             Step::TransferLeader { shard, to } => {
                 run.hand_overs += 1;

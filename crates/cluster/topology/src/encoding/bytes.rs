@@ -1,4 +1,4 @@
-//! Reads and writes the parts of fields.
+//! Reads and writes the primitive values of the topology encoding.
 
 use crate::error::{Error, Result};
 use crate::node::{Address, NodeId, NodeSet, NodeState, Zone};
@@ -133,7 +133,8 @@ impl<'b> Reader<'b> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// Reads a count and as many items, one by one, so a wrong count allocates nothing.
+    /// Reads a count and then calls `read` that many times. Nothing is preallocated, so a corrupt
+    /// count cannot cause a large allocation.
     pub fn each(&mut self, mut read: impl FnMut(&mut Reader<'b>) -> Result<()>) -> Result<()> {
         (0..self.u32()?).try_for_each(|_| read(self))
     }

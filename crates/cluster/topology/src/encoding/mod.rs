@@ -1,4 +1,5 @@
-//! The topology as bytes, for the log of the meta group, its snapshots and the wire.
+//! The binary encoding of the topology, used in the meta group's log, in its snapshots and on the
+//! wire.
 //!
 //! ```text
 //!  +---------+------+----------------------------------------------+
@@ -7,13 +8,13 @@
 //!  +---------+------+----------------------------------------------+
 //! ```
 //!
-//! There is no checksum: the log, snapshots and connections have their own.
+//! The encoding has no checksum, because the log, snapshots and connections provide their own.
 //!
 //! # Invariants
 //! - Decoding an encoded topology returns the same topology.
-//! - The decoder never panics, and uses at most a small multiple of the input length as memory.
-//! - The decoder accepts only valid topologies without trailing bytes. Each topology has one
-//!   encoding: sets and maps are sorted.
+//! - The decoder never panics, and allocates at most a small multiple of the input length.
+//! - The decoder accepts only valid topologies without trailing bytes. The encoding is canonical,
+//!   because sets and maps must be sorted.
 
 mod bytes;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use crate::encoding::bytes::{Reader, Writer};
 use crate::error::{Error, Result};
 use crate::topology::Topology;
 
-/// The highest first byte of this release. A topology with a higher one is refused.
+/// The highest topology encoding version that this release can read. Newer versions are rejected.
 pub const VERSION: u8 = 2;
 
 const KIND: u8 = b'T';
@@ -36,9 +37,11 @@ impl Topology {
         writer.finish()
     }
 
+    /// Decodes and validates a topology.
+    ///
     /// # Errors
-    /// [`Error::NewerVersion`], [`Error::Malformed`], and [`Error::Invalid`] if an invariant is
-    /// broken.
+    /// Returns [`Error::NewerVersion`] if a newer release wrote it, [`Error::Malformed`] if it
+    /// cannot be parsed, and [`Error::Invalid`] if it violates an invariant.
     pub fn decode(bytes: &[u8]) -> Result<Topology> {
         let what = "a topology";
         let mut reader = Reader::new(bytes, what);

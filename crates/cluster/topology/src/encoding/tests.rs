@@ -1,4 +1,5 @@
-//! Encoded topologies can be decoded, and no bytes make the decoder panic.
+//! Tests that topologies round-trip through their encoding, and that no input makes the decoder
+//! panic.
 
 use proptest::prelude::*;
 
@@ -8,7 +9,7 @@ use crate::shards::ShardId;
 use crate::testing::{active, alone, any_change, put};
 use crate::topology::Change;
 
-/// A topology after any changes.
+/// Generates a topology by applying a random sequence of changes.
 fn any_topology() -> impl Strategy<Value = Topology> {
     proptest::collection::vec(any_change(), 0..40).prop_map(|changes| {
         let mut topology = active(3, 3, &[Some("a"), None, Some("b")]);
@@ -23,7 +24,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// These bytes are in existing logs: they may only change with the version.
+/// Pins the exact encoding. Existing logs contain these bytes, so any change requires a new
+/// version.
 #[test]
 fn the_bytes_of_a_topology() {
     let mut topology = alone(1, 3);
@@ -83,7 +85,7 @@ fn a_topology_that_contradicts_itself_is_refused() {
 fn a_count_that_lies_is_found_out_at_the_end() {
     let mut bytes = alone(1, 3).encode();
     let end = bytes.len();
-    // That of the settings.
+    // Corrupt the count of settings, which is the last field.
     bytes[end - 4..].copy_from_slice(&u32::MAX.to_le_bytes());
     let refused = Topology::decode(&bytes).unwrap_err();
     assert!(matches!(refused, Error::Malformed { offset, .. } if offset == end), "{refused}");
@@ -107,8 +109,8 @@ proptest! {
         let _ = Topology::decode(&bytes);
     }
 
-    /// Bytes that are nearly right come further. What they decode to is valid, and is the only thing
-    /// that encodes to them.
+    /// Slightly corrupted input reaches deeper into the decoder than random bytes do. If it decodes
+    /// at all, the result must be valid and must encode back to the same bytes.
     #[test]
     fn nearly_right_bytes(
         topology in any_topology(),

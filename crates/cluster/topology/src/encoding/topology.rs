@@ -1,4 +1,4 @@
-//! The fields of a topology.
+//! The field layout of an encoded topology.
 //!
 //! ```text
 //!  epoch u64 | cluster u64 | shards u16 | [the open ones but the first: number u16] | factor u8 | next node u64
@@ -7,8 +7,9 @@
 //!  | settings: name, value
 //! ```
 //!
-//! The version byte says how the cluster gets its shards: 1 for a fixed number, 2 if it grows. Both
-//! are current. The open shards are present only for a growing cluster.
+//! The version byte also identifies the sharding mode: 1 for a fixed number of shards, and 2 for a
+//! cluster that adds shards as it grows. Both versions are in current use. Only version 2 contains
+//! the list of open shards.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +130,7 @@ fn settings(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>> {
     Ok(settings)
 }
 
-/// Whether `key` comes after all previous ones.
+/// Fails unless `key` sorts after every key in `before`.
 fn in_order<K: Ord, V>(reader: &Reader<'_>, before: &BTreeMap<K, V>, key: &K) -> Result<()> {
     match before.last_key_value().is_some_and(|(last, _)| last >= key) {
         true => Err(reader.malformed("entries out of order")),

@@ -1,11 +1,12 @@
-//! Whether a node can be drained without losing copies.
+//! Checks whether a node can be drained without reducing the number of replicas.
 //!
 //! ```text
 //!  three nodes, three copies ─▶ one is drained ─▶ two nodes hold one copy of each shard, not two
 //! ```
 //!
-//! Such a drain would wait until another node joins, so it is refused at once. The current live
-//! copies are compared with the placement without the node.
+//! Such a drain could not finish until another node joined, so it is rejected immediately. The
+//! check compares each group's current live replicas with the placement that would result without
+//! the node.
 
 use super::wanted;
 use crate::error::{Error, Result};
@@ -13,14 +14,15 @@ use crate::node::{NodeId, NodeSet, NodeState};
 use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{Change, Replicas, Topology};
 
-/// Checks that draining an active node leaves no group with fewer copies than now. Nodes in other
-/// states are already losing their replicas.
+/// Checks that draining an active node would not leave any group with fewer replicas than it has
+/// now. Nodes that are not active always pass.
 ///
-/// Copies beyond the replication factor do not count, because they will be removed anyway. The meta
-/// group may shrink to three.
+/// Replicas in excess of the replication factor are not counted, because they will be removed
+/// anyway. The meta group is allowed to shrink to three.
 ///
 /// # Errors
-/// [`Error::GivesUpCopies`] with the group that would have the fewest; [`Error::UnknownNode`].
+/// Returns [`Error::GivesUpCopies`] for the group that would have the fewest replicas left, or
+/// [`Error::UnknownNode`] if the node does not exist.
 pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
     let known = topology.node(node).ok_or(Error::UnknownNode { node })?;
     if known.state != NodeState::Active {
@@ -35,14 +37,14 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
         let left = (&wanted - &gone).len();
         (left < now).then_some((left, shard, now))
     });
-    // If several groups would lose as much, a shard is reported rather than the meta group.
+    // On a tie, report a data shard rather than the meta group.
     match losses.min_by_key(|(left, shard, _)| (*left, *shard == META_GROUP)) {
         Some((left, shard, now)) => Err(Error::GivesUpCopies { node, shard, now, left }),
         None => Ok(()),
     }
 }
 
-/// The number of live copies of a group that are to stay.
+/// Counts a group's live replicas, up to the number that it is required to have.
 fn copies(topology: &Topology, shard: ShardId, group: &Replicas, gone: &NodeSet) -> usize {
     (&group.voters - gone).len().min(usize::from(topology.required_copies(shard).get()))
 }
@@ -52,14 +54,15 @@ mod tests {
     use super::*;
     use crate::testing::{active, new_node, place, put};
 
-    /// Active nodes. The given ones have all replicas.
+    /// Builds a topology of active nodes in which `voters` hold the replicas of every group.
     fn holding(factor: u8, nodes: usize, voters: &[u64]) -> Topology {
         let mut topology = active(2, factor, &vec![None; nodes]);
         (0..=2).for_each(|shard| place(&mut topology, shard, voters));
         topology
     }
 
-    /// The group that would lose copies, its copies now, and those left.
+    /// Returns the group that draining `node` would shrink, with its replica counts before and
+    /// after.
     fn loss(topology: &Topology, node: u64) -> Option<(u16, usize, usize)> {
         match check_drain(topology, NodeId(node)) {
             Ok(()) => None,
@@ -76,7 +79,8 @@ mod tests {
         assert_eq!(loss(&topology, 3), Some((1, 3, 1)));
         let text = check_drain(&topology, NodeId(3)).unwrap_err().to_string();
         assert!(text.contains("1 copy instead of 3"), "{text}");
-        // Another node may be dead, and a lower factor would then drop one of two copies.
+        // The message must not suggest lowering the replication factor. If another node is dead,
+        // that would drop one of the two remaining replicas.
         assert!(!text.contains("factor") && text.contains("FORCE"), "{text}");
     }
 
@@ -114,7 +118,8 @@ mod tests {
 
     #[test]
     fn copies_that_never_existed_are_not_lost() {
-        // One copy each: two nodes never have more, and three do not have more yet.
+        // Each group has only one replica: a two-node cluster never has more, and this three-node
+        // cluster has not replicated yet.
         assert_eq!(loss(&holding(3, 2, &[1]), 2), None);
         assert_eq!(loss(&holding(3, 3, &[1]), 2), None);
         // The last node keeps its replicas.

@@ -1,12 +1,17 @@
-//! Which node should lead each group: evenly spread, with as few transfers as possible.
+//! Balances Raft leadership across nodes with as few transfers as possible.
+//!
+//! An overloaded node cannot always hand a group directly to an idle node, because only the group's
+//! own voters can lead it. The algorithm therefore searches for a *chain* of transfers, in which
+//! each intermediate node accepts one group and passes on another:
 //!
 //! ```text
 //!  node 1 leads a b c   ── node 2 can lead b ──▶  node 2 leads d  ── node 3 can lead d ──▶  node 3 leads –
 //!  becomes     a c                                        b                                        d
 //! ```
 //!
-//! Such a chain relieves its first node, and leaves all others with less load than that node had.
-//! If all groups weigh the same and no chain is left, no assignment is more even.
+//! A chain reduces the load of its first node and leaves every other node on it with less load than
+//! the first one had. If all groups have equal weight and no chain remains, the assignment is as
+//! even as possible.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,31 +19,32 @@ use std::collections::BTreeMap;
 use crate::node::{NodeId, NodeSet};
 use crate::placement::weights::ceiling;
 
-/// The possible leaders of a group.
+/// The input to leader balancing for one group: its eligible leaders, current leader and load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderChoice {
     pub candidates: NodeSet,
-    /// The leader that an operator chose, if it can lead.
+    /// The leader pinned by an operator. It is honored only if it is one of the candidates.
     pub pinned: Option<NodeId>,
     pub current: Option<NodeId>,
-    /// The load of leading it. A group without any, the meta group, is led by a node that leads
-    /// nothing else, if there is one.
+    /// The load that leading this group puts on a node. The meta group has weight 0, and is
+    /// preferably led by a node that leads nothing else.
     pub weight: u64,
 }
 
-/// A leader for each group that has a candidate.
+/// Computes a balanced leader for each group, or `None` for a group without candidates.
 ///
-/// Pinned leaders are never moved for balance, and neither are leaders of groups without clients.
+/// Balancing never moves a pinned leader, or the leader of a group that serves no clients.
 pub fn spread_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
     let mut spread = Spread::new(choices);
     while spread.improve() {}
     spread.leaders
 }
 
-/// The next leadership transfer towards an even spread: the group, and its new leader.
+/// Returns the next transfer toward balanced leadership, as the index of a group and its new
+/// leader.
 ///
-/// If transfers are executed one by one and recomputed each time, they end: each shortens the
-/// chain of the busiest node that has one, and makes no other node as busy.
+/// Executing one transfer at a time and recomputing always terminates, because each transfer
+/// shortens the chain of the busiest node that has one, without making any other node equally busy.
 pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut chosen = spread.leaders.iter().zip(choices).enumerate();
@@ -46,7 +52,7 @@ pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
         let to = leader.filter(|_| choice.current.is_some() && choice.current != *leader)?;
         Some((index, to))
     });
-    // The last link comes first: its node has room.
+    // Execute a chain from its far end, because only the last node has spare capacity.
     misplaced.or_else(|| spread.next_chain()?.first().copied()).or_else(|| spread.idle_node())
 }
 
@@ -56,10 +62,11 @@ struct Spread<'c> {
     load: BTreeMap<NodeId, u64>,
 }
 
-/// For each node on a chain: the group that moves to it, and from which node.
+/// Search state that maps each reached node to the group it would receive and the node that gives
+/// it up.
 type Steps = BTreeMap<NodeId, (usize, NodeId)>;
 
-/// For each node: its groups that other nodes can lead, and these nodes.
+/// Maps each node to the groups that it could hand off, each with its candidate leaders.
 type Exits<'c> = BTreeMap<NodeId, Vec<(usize, &'c NodeSet)>>;
 
 impl<'c> Spread<'c> {
@@ -70,7 +77,8 @@ impl<'c> Spread<'c> {
             leaders: vec![None; choices.len()],
             load: candidates.map(|&node| (node, 0)).collect(),
         };
-        // Current and pinned leaders first, so that the others are spread around them.
+        // Assign pinned and current leaders first, so that the remaining groups are balanced around
+        // them.
         for (index, choice) in choices.iter().enumerate() {
             let wishes = [choice.pinned, choice.current].into_iter().flatten();
             if let Some(node) = wishes.into_iter().find(|node| choice.candidates.contains(node)) {
@@ -95,7 +103,7 @@ impl<'c> Spread<'c> {
         *self.load.get_mut(&node).expect("it is a candidate") += weight;
     }
 
-    /// Moves one leadership along one chain, if there is one.
+    /// Applies one chain of leadership transfers. Returns `false` if no chain improves the balance.
     fn improve(&mut self) -> bool {
         let chain = self.next_chain();
         let found = chain.is_some();
@@ -105,12 +113,13 @@ impl<'c> Spread<'c> {
         found
     }
 
-    /// The chain of the busiest node that has one.
+    /// Finds a chain of transfers for the busiest node that can be relieved.
     fn next_chain(&self) -> Option<Vec<(usize, NodeId)>> {
         let lightest = self.choices.iter().map(|it| it.weight).filter(|it| *it > 0).min()?;
         let least = *self.load.values().min()?;
         let mut starts: Vec<_> = self.load.iter().map(|(&node, &load)| (load, node)).collect();
-        // From the other nodes no chain can begin. In a balanced cluster that is most of them.
+        // Skip nodes whose load is too close to the minimum for any transfer to help. In a balanced
+        // cluster, that is most of them.
         starts.retain(|(load, _)| least + lightest < ceiling(*load));
         starts.sort_unstable_by_key(|start| Reverse(*start));
         let exits = self.exits();
@@ -123,13 +132,14 @@ impl<'c> Spread<'c> {
         Some(chain)
     }
 
-    /// The shortest chain that relieves a node, by a breadth-first search. The last link comes
-    /// first: a group and its new leader.
+    /// Finds the shortest chain of transfers that relieves `start`, using breadth-first search.
+    /// Returns `(group, new leader)` pairs, last link first.
     fn chain(&self, exits: &Exits<'_>, start: NodeId) -> Option<Vec<(usize, NodeId)>> {
         let ceiling = ceiling(self.load[&start]);
         let weight = |index: usize| self.choices[index].weight;
         let mut steps = Steps::new();
-        // Nodes, each with the load that it must more than give away.
+        // The search frontier. Each node is paired with its excess load, and must hand off a group
+        // that weighs more than that.
         let mut level = vec![(start, 0)];
         while !level.is_empty() {
             let mut links = Vec::new();
@@ -159,7 +169,8 @@ impl<'c> Spread<'c> {
         None
     }
 
-    /// A group without clients and a node that leads nothing, if the current leader has clients.
+    /// Finds a transfer that moves a zero-weight group, such as the meta group, from a busy leader
+    /// to an idle node.
     fn idle_node(&self) -> Option<(usize, NodeId)> {
         let mut light = self.choices.iter().enumerate().filter(|(_, c)| c.weight == 0);
         light.find_map(|(index, choice)| {
@@ -169,7 +180,7 @@ impl<'c> Spread<'c> {
         })
     }
 
-    /// For each node: its groups that other nodes can lead, and these nodes.
+    /// Lists the groups that each node could hand off, with their candidate leaders.
     fn exits(&self) -> Exits<'_> {
         let mut exits = Exits::new();
         for (index, (leader, choice)) in self.leaders.iter().zip(self.choices).enumerate() {
@@ -258,10 +269,10 @@ mod tests {
         assert_eq!(next_transfer(&[meta.clone(), one, two, three]), Some((1, NodeId(3))));
         let [one, two, three] = shards([1, 2, 3]);
         assert_eq!(next_transfer(&[meta.clone(), one, two, three]), None);
-        // A node that leads nothing else gets it.
+        // The meta group moves to a node that leads nothing else.
         let [one, two, _] = shards([3, 2, 2]);
         assert_eq!(next_transfer(&[meta.clone(), one, two]), Some((0, NodeId(1))));
-        // But only a candidate can lead it.
+        // The meta group must still move if its current leader is no longer a candidate.
         let leaving = LeaderChoice { candidates: nodes(&[1, 2]), ..meta };
         let [one, two, three] = shards([1, 2, 3]);
         assert_eq!(next_transfer(&[leaving, one, two, three]), Some((0, NodeId(1))));
@@ -275,7 +286,7 @@ mod tests {
         assert_eq!(led(&spread_leaders(&[gone])), [1]);
     }
 
-    /// The lowest possible maximum of leaderships per node, by trying all assignments.
+    /// Finds, by brute force, the lowest achievable number of groups led by the busiest node.
     fn best_maximum(choices: &[LeaderChoice]) -> usize {
         fn go(choices: &[LeaderChoice], load: &mut BTreeMap<NodeId, usize>) -> usize {
             let Some((first, rest)) = choices.split_first() else {

@@ -1,33 +1,38 @@
-//! On which nodes replicas should be: a pure function of the topology, the same on every node.
+//! Decides which nodes should hold each group's replicas. Placement is a pure function of the
+//! topology, so every node computes the same result. It starts from the current voters and adjusts
+//! them in stages, which keeps data movement small.
 //!
 //! ```text
 //!  current voters ─▶ keep active nodes ─▶ trim ─▶ fill ─▶ separate zones ─▶ balance ─▶ wanted voters
 //! ```
 //!
-//! **How many.** The replication factor, or the greatest odd number of active nodes below it. Two
-//! nodes hold one replica of each group, not two: with two voters the majority is two, so the
-//! failure of either node would stop the group. The same holds for three of four. If a node is
-//! gone, its groups keep all live copies: its place is kept until another node can take it
-//! ([`group_size`]). The meta group does not keep the place of a node that an operator has removed,
-//! if it has its required copies without it.
+//! **Replica count.** A group has as many replicas as the replication factor or, with too few
+//! active nodes, the largest odd number that fits. A two-node cluster therefore stores one replica
+//! of each group: two voters need both for a quorum, so losing either would stop the group.
+//! Likewise, four nodes store at most three. When a node is gone, its groups keep all their live
+//! replicas, and it stays a voter until another node can replace it ([`group_size`]). The exception
+//! is the meta group, which drops a node that an operator has removed if it has enough replicas
+//! without it.
 //!
-//! **Drains.** A draining node keeps a required copy until an active node can take it, unless the
-//! drain is forced. So a node that is lost during a drain costs only its own copies.
+//! **Drains.** A draining node keeps each required replica until an active node can take it over,
+//! unless the drain is forced. Losing another node during a drain therefore costs only that node's
+//! replicas.
 //!
-//! **Where.** On active nodes, in as many zones as possible. A node without a zone counts as its
-//! own zone. Each shard has a replica in the zone for leaders. The bytes on two nodes differ by about
-//! one shard at most, if zones allow that. Replicas move only for these reasons.
+//! **Location.** Replicas are placed on active nodes, across as many zones as possible. A node
+//! without a zone counts as its own zone. Each shard has a replica in the preferred leader zone.
+//! Where zones allow, the amount of data on any two nodes differs by at most about one shard.
+//! Replicas move only to satisfy these rules.
 //!
-//! While a cluster is too small for its replication factor, replicas are not balanced: the next
-//! node will get a copy of everything anyway.
+//! While a cluster is too small for its replication factor, replicas are not balanced, because the
+//! next node to join will receive a copy of everything anyway.
 //!
 //! | file | content |
 //! |---|---|
 //! | `mod.rs` | [`wanted`]: the voters that each group should have |
 //! | `leaders.rs` | which node should lead each group |
-//! | `weights.rs` | the part of the data and of the load that each shard has |
-//! | `width.rs` | how small shards must be for even shares |
-//! | `drain.rs` | whether a node can be drained without losing copies |
+//! | `weights.rs` | each shard's share of the data and the load |
+//! | `width.rs` | how small shards must be for an even distribution |
+//! | `drain.rs` | whether a node can be drained without losing replicas |
 
 mod drain;
 mod leaders;
@@ -49,7 +54,8 @@ pub use drain::check_drain;
 pub use leaders::{LeaderChoice, next_transfer, spread_leaders};
 pub use width::wanted_width;
 
-/// The voters that each group should have. Running moves count as done.
+/// Computes the desired voters of every Raft group. Moves that are in progress are treated as
+/// complete.
 pub fn wanted(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
     let mut plan = Plan::new(topology);
     if plan.nodes.is_empty() {
@@ -63,19 +69,20 @@ pub fn wanted(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
     shards.zip(plan.groups.iter().map(|planned| plan.voters(planned))).collect()
 }
 
-/// Whether a group still counts on a gone node, because no other could take its place. If it
-/// returns, its copy is worth more than a new one.
+/// Returns whether any group keeps the gone `node` as a voter because no other node can replace it.
+/// If the node returns, its existing replica is more valuable than a new one.
 pub fn keeps_place(topology: &Topology, node: NodeId) -> bool {
     let wanted = wanted(topology);
     let mut groups = topology.groups();
     groups.any(|(shard, group)| group.outcome().contains(&node) && wanted[&shard].contains(&node))
 }
 
-/// The number of voters that a group should have, if `active` nodes could hold one, it has `kept`
-/// live copies, and `lost` of its voters are not active.
+/// Returns how many voters a group should have, given `active` eligible nodes, `kept` live
+/// replicas, and `lost` voters that are not active.
 ///
-/// The greatest odd number that exceeds neither the factor nor the active nodes. If that is less
-/// than the live copies, the places of those voters are kept, so that the number stays odd.
+/// The result is normally the largest odd number that exceeds neither the replication factor nor
+/// `active`. If that would discard live replicas, some inactive voters are retained instead, so
+/// that the size stays odd.
 pub fn group_size(factor: ReplicationFactor, active: usize, kept: usize, lost: usize) -> usize {
     let factor = usize::from(factor.get());
     let mut size = odd(factor.min(active));
@@ -89,7 +96,7 @@ fn odd(count: usize) -> usize {
     if count.is_multiple_of(2) { count.saturating_sub(1) } else { count }
 }
 
-/// A placement in progress. Nodes and groups are named by their indexes.
+/// Working state for computing a placement. Nodes and groups are identified by their indexes.
 struct Plan {
     /// The active nodes, ordered by id.
     nodes: Vec<PlannedNode>,
@@ -98,31 +105,33 @@ struct Plan {
 
 struct PlannedNode {
     id: NodeId,
-    /// The first node of its zone.
+    /// Identifies the node's zone by the index of the first node in that zone.
     zone: usize,
     held: BTreeSet<usize>,
-    /// The sum over the groups that it holds.
+    /// Total weight of the groups that have a replica on this node.
     weight: u64,
 }
 
 struct PlannedGroup {
-    /// Active nodes that had a replica.
+    /// The active nodes that held a replica before planning began.
     before: Vec<usize>,
-    /// Voters that stay if the active nodes are too few: draining ones, then gone ones.
+    /// Inactive voters to retain if there are too few active nodes, with draining nodes ahead of
+    /// gone ones.
     reserves: Vec<NodeId>,
     voters: Vec<usize>,
     size: usize,
     weight: u64,
-    /// The zone in which it needs a replica.
+    /// The preferred leader zone, in which this group needs a replica.
     leader_zone: Option<usize>,
     balance: Balance,
 }
 
-/// Whether a group's replicas are moved for balance.
+/// Whether a group's replicas may be moved to balance data across nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Balance {
     Even,
-    /// The group has no data, or the cluster is too small for the replication factor.
+    /// Do not rebalance, because the group holds no data or the cluster is too small for the
+    /// replication factor.
     Leave,
 }
 
@@ -148,11 +157,12 @@ impl Plan {
             let mut gone = &outcome & &gone;
             let required = topology.required_copies(shard);
             if shard == META_GROUP && before.len() >= usize::from(required.get()) {
-                // The meta group does not need as many voters. A removed node would stay in its
-                // list until another node joins.
+                // The meta group has enough voters without removed nodes, so drop them. Otherwise
+                // they would remain voters until another node joins.
                 gone.retain(|node| !topology.leaves(*node));
             }
-            // The copy on a draining node is live, too, and an active node can take it.
+            // A replica on a draining node also counts as live, provided that an active node can
+            // take it over.
             let live =
                 (before.len() + outcome.intersection(&draining).count()).min(plan.nodes.len());
             let lacking = usize::from(required.get()).saturating_sub(plan.nodes.len());
@@ -177,7 +187,7 @@ impl Plan {
         plan
     }
 
-    /// Removes replicas from groups with too many.
+    /// Removes surplus replicas from over-replicated groups.
     fn trim(&mut self) {
         for group in 0..self.groups.len() {
             while self.groups[group].voters.len() > self.groups[group].size
@@ -188,7 +198,7 @@ impl Plan {
         }
     }
 
-    /// Adds replicas to groups with too few.
+    /// Adds replicas to under-replicated groups.
     fn fill(&mut self) {
         for group in 0..self.groups.len() {
             while self.groups[group].voters.len() < self.groups[group].size
@@ -199,7 +209,8 @@ impl Plan {
         }
     }
 
-    /// Moves replicas that needlessly share a zone, or leave out the zone for leaders.
+    /// Moves replicas so that each group spans as many zones as possible and includes the preferred
+    /// leader zone.
     fn separate_zones(&mut self) {
         for group in 0..self.groups.len() {
             while let Some(from) = self.worst_voter(group)
@@ -226,8 +237,8 @@ impl Plan {
         others.min_by_key(|&node| (self.misfit(group, node, replaced), self.rank(node)))
     }
 
-    /// Moves replicas from heavy nodes to light ones. Returns whether it moved any. Each move
-    /// lowers the sum of the squared weights, so repeated calls end.
+    /// Moves replicas from heavily loaded nodes to lighter ones, and returns whether any moved.
+    /// Every move lowers the sum of the squared node weights, so repeated calls terminate.
     fn balance_nodes(&mut self) -> bool {
         let mut lightest_first: Vec<usize> = (0..self.nodes.len()).collect();
         lightest_first.sort_by_key(|&node| self.rank(node));
@@ -248,7 +259,8 @@ impl Plan {
         has_moved
     }
 
-    /// A group of a node, and the lightest node that is still lighter after it has taken the group.
+    /// Chooses a group to move off node `from`, and the lightest node that can take it while
+    /// staying lighter than `from` is now.
     fn relief(&self, from: usize, lightest_first: &[usize]) -> Option<(usize, usize)> {
         let held = self.nodes[from].held.iter().map(|&group| (group, &self.groups[group]));
         let held = held.filter(|(_, planned)| planned.balance == Balance::Even);
@@ -263,10 +275,12 @@ impl Plan {
             });
             let partners = LazyCell::new(|| self.partners(to));
             let best = movable.min_by_key(|(_, PlannedGroup { before, voters, weight, .. })| {
-                // A replica that does not exist yet, or that was on the other node, costs nothing.
+                // Prefer moves that need no extra copying: those of a replica that is only planned
+                // so far, or that return it to its original node.
                 let copies = i8::from(before.contains(&from)) - i8::from(before.contains(&to));
                 let gain = (room(to) - weight).min(*weight);
-                // With many different partners, a node's load and its repair can be spread widely.
+                // Prefer groups whose voters rarely share groups with the destination, so that a
+                // node's load and repair work can be spread over many peers.
                 let shared: usize = voters.iter().map(|&node| partners[node]).sum();
                 (copies, Reverse(gain.checked_ilog2()), shared)
             });
@@ -274,7 +288,7 @@ impl Plan {
         })
     }
 
-    /// How many groups each node shares with this one.
+    /// Returns, for each node, the number of groups that it shares with `node`.
     fn partners(&self, node: usize) -> Vec<usize> {
         let mut shared = vec![0; self.nodes.len()];
         let voters = self.nodes[node].held.iter().flat_map(|&group| &self.groups[group].voters);
@@ -282,8 +296,8 @@ impl Plan {
         shared
     }
 
-    /// How badly the zone of a node suits a group, instead of the voter `replaced`: 2 for each other
-    /// voter in that zone, and 1 if no voter is in the zone for leaders.
+    /// Returns the zone penalty for using `node` in a group in place of the voter `replaced`: 2 for
+    /// each other voter in the same zone, plus 1 if no voter would be in the preferred leader zone.
     fn misfit(&self, group: usize, node: usize, replaced: Option<usize>) -> usize {
         let planned = &self.groups[group];
         let zone = self.nodes[node].zone;
@@ -293,7 +307,7 @@ impl Plan {
         2 * count(zone) + usize::from(lacks_leader)
     }
 
-    /// Orders nodes from light to heavy.
+    /// Returns a sort key that orders nodes from lightest to heaviest.
     fn rank(&self, node: usize) -> (u64, usize) {
         (self.nodes[node].weight, node)
     }

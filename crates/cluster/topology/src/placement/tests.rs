@@ -1,4 +1,4 @@
-//! Placement: examples and properties.
+//! Example-based and property tests for replica placement.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ fn voters_of(topology: &Topology) -> Vec<NodeSet> {
     wanted(topology).into_values().collect()
 }
 
-/// The replicas on each node. Those of the meta group weigh nothing.
+/// Counts the replicas on each active node, excluding those of the meta group.
 fn loads(topology: &Topology, voters: &[NodeSet]) -> Vec<usize> {
     let nodes = topology.nodes_in(NodeState::Active);
     nodes.iter().map(|node| voters[1..].iter().filter(|set| set.contains(node)).count()).collect()
@@ -22,7 +22,7 @@ fn spread_of(loads: &[usize]) -> usize {
     loads.iter().max().unwrap() - loads.iter().min().unwrap()
 }
 
-/// Moves all replicas to their wanted places.
+/// Applies the desired placement to the topology.
 fn converge(topology: &mut Topology) {
     for (index, voters) in voters_of(topology).into_iter().enumerate() {
         let shard = ShardId(index as u16);
@@ -41,12 +41,13 @@ fn how_many_voters() {
         (Five, 4, 3, 0, 3),
         (Five, 5, 3, 0, 5),
         (One, 5, 3, 0, 1),
-        // One of three died: two copies live, and neither is removed.
+        // One of three nodes died. Both surviving replicas are kept.
         (Three, 2, 2, 1, 3),
-        // One of five died: four live. Two died: three voters are as many copies, and spare one.
+        // If one of five nodes dies, all four live replicas are kept. If two die, shrinking to
+        // three voters loses no replica and tolerates one more failure.
         (Five, 4, 4, 1, 5),
         (Five, 3, 3, 2, 3),
-        // Of three one died and one is drained.
+        // Of three nodes, one died and one is being drained.
         (Three, 1, 1, 1, 1),
         (Three, 3, 2, 1, 3),
     ] {
@@ -74,7 +75,8 @@ fn three_nodes_have_replicas_of_all_groups() {
 fn a_factor_of_one_spreads_single_replicas() {
     let topology = active(4, 1, &[None; 2]);
     let voters = voters_of(&topology);
-    // The meta group would have more, if there were more nodes, and stays.
+    // The meta group is not rebalanced. It stays on node 1 until there are enough nodes for it to
+    // grow.
     assert_eq!(voters[0], set(&[1]));
     assert!(spread_of(&loads(&topology, &voters)) <= 1, "{voters:?}");
 }
@@ -87,7 +89,7 @@ fn a_fourth_node_gets_its_share_and_nothing_else_moves() {
     assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 17], "who is joining has nothing yet");
     put(&mut topology, 4, NodeState::Active);
     let voters = voters_of(&topology);
-    // 16 shards of three on four nodes.
+    // 16 shards with three replicas each make 12 replicas on each of four nodes.
     assert_eq!(loads(&topology, &voters), [12; 4]);
     let moved = voters.iter().filter(|voters| **voters != set(&[1, 2, 3])).count();
     assert_eq!(moved, 12);
@@ -181,12 +183,12 @@ fn running_moves_count_as_done() {
     assert_eq!(voters_of(&topology)[1], set(&[2, 3, 4]));
 }
 
-/// A topology with any voters and node states. The first node is always active.
+/// Generates a topology with arbitrary voters and node states. The first node is always active.
 fn any_topology(zones: &'static [&'static str]) -> impl Strategy<Value = Topology> {
     topologies(zones, 12, 9)
 }
 
-/// Few enough groups and nodes to try all placements.
+/// Generates a topology that is small enough to enumerate all possible placements.
 fn small_topology() -> impl Strategy<Value = Topology> {
     topologies(&[], 4, 6)
 }
@@ -222,8 +224,8 @@ fn topologies(
         })
 }
 
-/// The lowest number of new replicas that gives each group its size and each node an even load, by
-/// trying all placements.
+/// Finds, by brute force, the fewest new replicas needed to give every group its size and balance
+/// the nodes.
 fn fewest_additions(topology: &Topology, sizes: &[usize]) -> usize {
     let nodes: Vec<_> = topology.nodes_in(NodeState::Active).into_iter().collect();
     let before: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();
@@ -271,7 +273,7 @@ proptest! {
             prop_assert_eq!(voters.len() % 2, 1);
             let required = usize::from(topology.required_copies(shard).get());
             let sound = (&group.voters - &gone).len().min(required);
-            // No move leaves an even number of voters.
+            // Groups with an even number of voters are exempt, because no real move produces them.
             prop_assert!((&voters - &gone).len() >= sound || group.voters.len() % 2 == 0);
             for node in voters.difference(&nodes) {
                 prop_assert!(group.voters.contains(node));
@@ -290,14 +292,14 @@ proptest! {
 
     #[test]
     fn loads_are_even_and_no_replica_moves_without_need(topology in any_topology(&[])) {
-        // Too small a cluster is left as it is.
+        // Skip clusters that are too small to be rebalanced.
         prop_assume!(topology.nodes_in(NodeState::Active).len() >= 3);
         let voters = voters_of(&topology);
         prop_assert!(spread_of(&loads(&topology, &voters)) <= 1);
     }
 
-    /// Not always the lowest number: a new replica is placed by load, and sometimes another node
-    /// would have saved one.
+    /// The placement may create one replica more than the optimum, because it chooses nodes
+    /// greedily by load.
     #[test]
     fn few_replicas_move_without_need(topology in small_topology()) {
         let voters = voters_of(&topology);

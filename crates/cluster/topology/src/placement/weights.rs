@@ -1,11 +1,11 @@
-//! How much of the data and of the load each shard has, as the topology records it.
+//! Each shard's share of the cluster's data and load, as recorded in the topology's settings.
 //!
 //! ```text
 //!  setting   1:500000 342:274000 684:274576       shard:weight, of about `WHOLE` in all
 //! ```
 //!
-//! Without a record, all ranges weigh the same. A shard that was split after the record divides its
-//! weight by ranges.
+//! If no weights are recorded, all slot ranges are assumed to weigh the same. If a shard was split
+//! after the weights were recorded, its weight is apportioned by the number of ranges in each part.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
 use crate::topology::{Change, Topology};
 
-/// The weight of all shards together.
+/// The total weight of all shards, to which individual weights are scaled.
 pub(crate) const WHOLE: u64 = 1 << 20;
 
 /// A measure by which placement balances shards over nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quantity {
-    /// Bytes of records. They place replicas.
+    /// Stored data in bytes, used to balance replicas.
     Bytes,
-    /// Commands per second. They place leaders.
+    /// Commands per second, used to balance leaders.
     Load,
 }
 
 impl Quantity {
     pub const ALL: [Quantity; 2] = [Quantity::Bytes, Quantity::Load];
 
-    /// The setting of the topology that has the weights.
+    /// Returns the name of the topology setting that stores the weights for this metric.
     pub fn setting(self) -> &'static str {
         match self {
             Quantity::Bytes => "weights.bytes",
@@ -41,7 +41,7 @@ impl Quantity {
 pub(crate) struct Weights(BTreeMap<ShardId, u64>);
 
 impl Weights {
-    /// The weights of evenly spread keys.
+    /// Returns the weights that result if keys are distributed uniformly over the slots.
     pub fn even(map: ShardMap) -> Weights {
         let of_range = WHOLE / u64::from(map.most().get());
         Weights(map.shards().map(|it| (it, of_range * u64::from(map.width(it)))).collect())
@@ -68,7 +68,7 @@ impl Weights {
         map.shards().map(weigh).collect::<Option<_>>().map(Weights)
     }
 
-    /// The weight of a group. Only that of the meta group is 0.
+    /// Returns the weight of a group, which is 0 only for the meta group.
     pub fn of(&self, shard: ShardId) -> u64 {
         self.0.get(&shard).copied().unwrap_or(0)
     }
@@ -77,7 +77,7 @@ impl Weights {
         self.0.insert(shard, weight.max(1));
     }
 
-    /// The change that records these weights.
+    /// Returns the topology change that records these weights.
     pub fn change(&self, map: ShardMap, quantity: Quantity) -> Change {
         let pairs = self.0.iter().map(|(shard, weight)| format!("{shard}:{weight}"));
         let value = (*self != Weights::even(map)).then(|| pairs.collect::<Vec<_>>().join(" "));
@@ -85,8 +85,8 @@ impl Weights {
     }
 }
 
-/// To relieve a node with this weight, other nodes must stay below the result. A smaller gain is
-/// not worth a move.
+/// Returns the weight that a receiving node must stay below when it relieves a node of the given
+/// `weight`. The margin avoids moves with a negligible gain.
 pub(super) fn ceiling(weight: u64) -> u64 {
     weight - weight / 64
 }

@@ -1,13 +1,15 @@
-//! How many ranges a shard may have, so that the hosts can get even shares.
+//! Computes the maximum shard width, in slot ranges, at which data can be spread evenly over the
+//! hosts.
 //!
 //! ```text
 //!  3 hosts   ├───── 1 ──────┤├──── 342 ─────┤├──── 684 ─────┤     of 1024 ranges
 //!  4 hosts   ├──┤├──┤├──┤├──┤├──┤├──┤├──┤├──┤├──┤├──┤├──┤├──┤     three shards each
 //! ```
 //!
-//! Few shards are fast, because more clients share a log entry. So shards are halved only until a
-//! whole number of them is close to the share of a host. Nodes on one host share its CPUs, so
-//! more shards there would only add cost.
+//! Having fewer shards is faster, because more clients share each Raft log entry. Shards are
+//! therefore halved only until a whole number of them comes close to one host's share. The
+//! calculation counts hosts rather than nodes, because nodes on one host share its CPUs, and extra
+//! shards there would only add overhead.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +18,27 @@ use crate::node::{Node, NodeState};
 use crate::slot::Slot;
 use crate::topology::Topology;
 
-/// `redis-benchmark --cluster` needs this many masters.
+/// Minimum number of masters that `redis-benchmark --cluster` requires.
 const FEWEST_MASTERS: usize = 2;
-/// Up to this many hosts, one shard for each is enough.
+/// With at most this many hosts, one shard per host is enough.
 const FEW_HOSTS: usize = 3;
-/// The fewest shards for each of more hosts, so that uneven data and load can be balanced.
+/// Minimum number of shards per host in larger clusters, which leaves room to balance skewed data
+/// and load.
 const SHARDS_PER_HOST: usize = 3;
-/// The most that a host may get, in percent of the mean.
+/// Maximum share of the busiest host, as a percentage of the mean.
 const MOST_PERCENT: usize = 115;
-/// A shard with fewer slots is not split for even shares.
+/// Shards with fewer slots than this are not split further just to improve balance.
 const FEWEST_SLOTS: usize = 64;
 
-/// The most ranges that a shard should have with the active nodes.
+/// Returns the maximum number of slot ranges that a shard should span, given the currently active
+/// nodes.
 pub fn wanted_width(topology: &Topology) -> u16 {
     let map = topology.shards();
     let all = map.most().get();
     let active: Vec<_> = topology.nodes().filter(|it| it.state == NodeState::Active).collect();
     let copies = usize::from(topology.replication_factor().get());
-    // With too few nodes, everything is on the first one anyway.
+    // Splitting is pointless with fewer nodes than replicas, because all data stays on the first
+    // node.
     if active.len() < copies || topology.mode() == Mode::Replicated {
         return all;
     }
@@ -52,7 +57,8 @@ pub fn wanted_width(topology: &Topology) -> u16 {
         width = all.div_ceil(3);
     }
     loop {
-        // A sibling of the widest shard may have been one range wider, and so may its halves.
+        // Allow one extra range for rounding: a sibling of the widest shard may have been one range
+        // wider, and so may its halves.
         if widest < all && width + 1 < widest && suits(usize::from(width) + 1, all.into()) {
             return width + 1;
         }
@@ -67,7 +73,8 @@ fn count_hosts<'t>(nodes: impl Iterator<Item = &'t Node>) -> usize {
     nodes.map(|node| node.peer.host()).collect::<BTreeSet<_>>().len()
 }
 
-/// Whether shards of this width divide `all` ranges evenly among hosts.
+/// Returns whether shards of the given width can spread `all` ranges evenly enough over `hosts`
+/// hosts.
 fn divides(width: usize, all: usize, hosts: usize) -> bool {
     if hosts <= 1 {
         return true;

@@ -1,7 +1,7 @@
-//! Asserts the invariants of the reconciler on each step that it returns.
+//! Asserts the reconciler's invariants for every step that it returns.
 //!
-//! They hold for every valid topology and every observation, even a contradictory one. So a report
-//! of a peer cannot break them.
+//! The invariants hold for any valid topology and any observation, even a contradictory one, so a
+//! bad report from a peer cannot trigger these assertions.
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::sound_copies::MoveSafety;
@@ -68,7 +68,8 @@ impl View<'_> {
         let answers = |node: &&NodeId| **node == seen.leader || self.observed.reaches(**node);
         let answering = voters.iter().filter(answers).count();
         assert!(2 * answering > voters.len(), "shard {shard} loses its majority");
-        // Once a new node votes, the move can only go forward.
+        // Check safety only before the voters have changed. Once a new node has a vote, the move
+        // can no longer be aborted.
         if seen.voters == group.voters {
             assert_eq!(self.safety(shard, &seen.voters, &step), MoveSafety::Safe, "shard {shard}");
         }

@@ -1,5 +1,8 @@
-//! The reconciler: compares the wanted placement with the observed state, and returns the next
-//! step.
+//! The reconciler, which compares the desired placement with the observed cluster and returns the
+//! next step to take.
+//!
+//! To move a replica, for example, it records the move in the meta group, adds the new node as a
+//! learner, waits for it to catch up, swaps the voters, and records the move as finished:
 //!
 //! ```text
 //!  Log(BeginMove) ─▶ AddLearner … ─▶ (they catch up) ─▶ TransferLeader ─▶ ChangeVoters ─▶ Log(FinishMove)
@@ -8,30 +11,31 @@
 //!                    a new node died or left └─▶ RemoveLearner … ─▶ Log(AbortMove)
 //! ```
 //!
-//! It has no state: each step is computed from the [`Topology`] and from what was [`Observed`]. So
-//! it may be interrupted anywhere, and the reconciler of another node continues. The caller
-//! executes a step, waits until it is done or has failed, observes again and asks for the next one.
-//! A repeated step has no effect. A shard that is missing in [`Observed::shards`] is left alone,
-//! for example after a failed step.
+//! The reconciler is stateless. Each step is computed only from the [`Topology`] and the
+//! [`Observed`] state, so it can be interrupted at any point and resumed on another node. The
+//! caller executes a step, waits for it to succeed or fail, observes the cluster again, and asks
+//! for the next one. Steps are idempotent. A shard that is absent from [`Observed::shards`], for
+//! example after a failed step, is left alone.
 //!
 //! | file | content |
 //! |---|---|
 //! | `mod.rs` | [`next_step`]: node states, leadership transfers, removal of nodes |
 //! | `new_move.rs` | which move begins next |
 //! | `running_move.rs` | the steps of one move |
-//! | `sound_copies.rs` | whether a move would drop a copy that its group needs |
+//! | `sound_copies.rs` | whether a move would drop a replica that its group needs |
 //! | `split.rs` | when a shard is split, and where |
-//! | `invariants.rs` | the assertions on each step |
+//! | `invariants.rs` | the assertions that check each step |
 //!
 //! # Invariants
-//! - A group has one move at a time, and within it one membership change at a time.
-//! - Voters change only to a set with a reachable majority, whose new members have caught up. A
-//!   leader that will lose its vote transfers leadership first.
-//! - A group drops no sound copy while it lacks a required one, unless a drain is forced.
-//! - A move for balance keeps the voters spread over the zones.
-//! - No node sends or receives copies for more groups than [`Limits`] allow.
-//! - A node is removed only when neither the topology nor a group lists it.
-//! - An unreachable node is marked as gone only if each of its groups has a majority without it.
+//! - A group runs at most one move at a time, and that move makes one membership change at a time.
+//! - A new voter set always has a reachable majority, and its new members have caught up. A leader
+//!   that is about to lose its vote transfers leadership first.
+//! - An under-replicated group never drops a healthy replica, unless a drain is forced.
+//! - A rebalancing move keeps the voters spread across zones.
+//! - No node sends or receives copies for more groups at once than [`Limits`] allows.
+//! - A node is removed only when neither the topology nor any Raft group still lists it as a
+//!   replica.
+//! - An unreachable node is marked as gone only if each of its groups has a quorum without it.
 
 mod invariants;
 mod new_move;
@@ -50,27 +54,29 @@ use crate::reconcile::running_move::RunningMove;
 use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{Change, Corruption, Replicas, Topology};
 
-/// The state of the cluster a short time ago.
+/// A recent, possibly stale, observation of the cluster's nodes and Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// A missing node counts as unreachable.
+    /// The reachability of each node. Nodes that are not listed count as unreachable.
     pub nodes: BTreeMap<NodeId, Reachability>,
-    /// Groups with a recent report of their leader.
+    /// The state of each group whose leader has reported recently.
     pub shards: BTreeMap<ShardId, ShardObservation>,
-    /// Nodes that made no progress with a new copy. They get no others for now.
+    /// Nodes that stopped making progress while receiving a replica. They are temporarily given no
+    /// new ones.
     pub stalled: NodeSet,
-    /// Voters whose copy of a shard is stopped, silent, corrupt or incomplete. Their node may answer.
+    /// Replicas that are stopped, unresponsive, corrupt or incomplete, even though their node may
+    /// be reachable.
     pub broken: BTreeSet<(ShardId, NodeId)>,
-    /// Shards with too much data or load.
+    /// Shards that should be split because they have too much data or load.
     pub outgrown: BTreeSet<ShardId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
     Reachable,
-    /// It does not answer now.
+    /// The node is not responding at the moment.
     Unreachable,
-    /// It has been offline for too long: other nodes take its replicas.
+    /// The node has been offline for so long that its replicas should be rebuilt elsewhere.
     Lost,
 }
 
@@ -78,10 +84,10 @@ pub enum Reachability {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardObservation {
     pub leader: NodeId,
-    /// The committed voters.
+    /// The voters in the group's committed configuration.
     pub voters: NodeSet,
     pub learners: NodeSet,
-    /// Members that have all or almost all entries of the leader.
+    /// Members that have replicated all or almost all of the leader's log.
     pub caught_up: NodeSet,
     /// Members that must not become leader.
     pub unfit: NodeSet,
@@ -90,7 +96,7 @@ pub struct ShardObservation {
     pub split_off: BTreeSet<ShardId>,
 }
 
-/// Whether a membership change is running.
+/// Whether a Raft group is in the middle of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Membership {
     /// The newest configuration is committed.
@@ -100,14 +106,15 @@ pub enum Membership {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The meta group logs this change.
+    /// Commit this topology change to the meta group's log.
     Log(Change),
-    /// The leader of the group sends everything to a node without a vote.
+    /// Add the node to the group as a non-voting learner, so that the leader replicates all data to
+    /// it.
     AddLearner {
         shard: ShardId,
         node: NodeId,
     },
-    /// The group changes its voters by joint consensus, and removes all other members.
+    /// Switch the group to these voters using joint consensus, and remove all other members.
     ChangeVoters {
         shard: ShardId,
         voters: NodeSet,
@@ -116,7 +123,7 @@ pub enum Step {
         shard: ShardId,
         node: NodeId,
     },
-    /// The group splits: `into` owns the slots from its own range on.
+    /// Split the shard. The new shard `into` takes over the slots from its own first range onward.
     Split {
         shard: ShardId,
         into: ShardId,
@@ -129,7 +136,8 @@ pub enum Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// For how many groups a node may send or receive copies at once. At least 1.
+    /// Maximum number of replica copies that a node may send or receive concurrently. Must be at
+    /// least 1.
     pub copies_per_node: usize,
 }
 
@@ -140,7 +148,7 @@ impl Default for Limits {
 }
 
 impl Observed {
-    /// Whether an observed group has the node as a voter or learner.
+    /// Returns whether the node is a voter or learner in any observed group.
     fn is_member(&self, node: NodeId) -> bool {
         let mut seen = self.shards.values();
         seen.any(|observation| {
@@ -156,19 +164,20 @@ impl Observed {
         self.reachability(node) == Reachability::Reachable
     }
 
-    /// Whether a node can get a new copy.
+    /// Returns whether a node can receive a new replica: it is reachable and not stalled.
     fn takes_copies(&self, node: NodeId) -> bool {
         self.reaches(node) && !self.stalled.contains(&node)
     }
 
-    /// Whether a majority of `voters` is reachable.
+    /// Returns whether a majority of `voters` is reachable.
     fn reaches_majority(&self, voters: &NodeSet) -> bool {
         let reached = voters.iter().filter(|&&node| self.reaches(node)).count();
         reached * 2 > voters.len()
     }
 }
 
-/// The next step, if there is one to take now. `None` also while waiting for something.
+/// Returns the next step toward the desired placement, or `None` if the cluster has converged or
+/// must wait.
 pub fn next_step(topology: &Topology, observed: &Observed, limits: Limits) -> Option<Step> {
     let view = View { topology, observed, limits };
     view.node_state_change()
@@ -189,7 +198,7 @@ struct View<'v> {
 }
 
 impl<'v> View<'v> {
-    /// Groups with a recent report.
+    /// Iterates over the groups whose leader has reported recently.
     fn seen(
         &self,
     ) -> impl Iterator<Item = (ShardId, &'v Replicas, &'v ShardObservation)> + use<'v> {
@@ -198,7 +207,7 @@ impl<'v> View<'v> {
         groups.filter_map(|(shard, group)| Some((shard, group, observed.shards.get(&shard)?)))
     }
 
-    /// Groups without a running membership change.
+    /// Iterates over the observed groups that have no membership change in progress.
     fn stable(
         &self,
     ) -> impl Iterator<Item = (ShardId, &'v Replicas, &'v ShardObservation)> + use<'v> {
@@ -222,7 +231,8 @@ impl<'v> View<'v> {
                     NodeState::Gone
                 }
                 (NodeState::Joining, Reachability::Reachable) => NodeState::Active,
-                // It was removed as lost, and is back. It leaves once another node has its copies.
+                // The node was removed as lost but has come back. Drain it, so that it leaves once
+                // other nodes hold its replicas.
                 (NodeState::Active, _) if self.topology.leaves(node.id) => NodeState::Draining,
                 _ => return None,
             };
@@ -230,8 +240,8 @@ impl<'v> View<'v> {
         })
     }
 
-    /// Whether replicas must be rebuilt or wait because this node is offline. Any other node may
-    /// stay offline for as long as it wants.
+    /// Returns whether this node's absence leaves replicas missing or blocks new ones. A node that
+    /// nothing depends on may stay offline indefinitely.
     fn is_missed(&self, node: &Node) -> bool {
         let id = node.id;
         node.state == NodeState::Joining
@@ -240,9 +250,9 @@ impl<'v> View<'v> {
             || wanted(self.topology).values().any(|voters| voters.contains(&id))
     }
 
-    /// Whether each group of a node has a reachable majority without it. A node that is marked as
-    /// gone may never return, although its disk may have the only copy of some entries. And a group
-    /// without a majority cannot create new replicas.
+    /// Returns whether every group of `node` has a reachable quorum without it. Otherwise the node
+    /// must not be marked as gone: it might be unable to rejoin although it holds the only copy of
+    /// some entries, and a group without a quorum cannot create new replicas.
     fn can_spare(&self, node: NodeId) -> bool {
         let stays = |voter: &&NodeId| {
             **voter != node
@@ -262,8 +272,8 @@ impl<'v> View<'v> {
         })
     }
 
-    /// Corrects differences between a group and the topology without a running move: the group is
-    /// right about voters, the topology about learners.
+    /// Resolves a mismatch between the topology and a group that has no move in progress. The group
+    /// is authoritative for voters, and the topology for learners.
     fn correction(&self) -> Option<Step> {
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         idle.into_iter().find_map(|(shard, group, observation)| {
@@ -277,7 +287,7 @@ impl<'v> View<'v> {
         })
     }
 
-    /// Transfers one leadership, for balance.
+    /// Returns the next leadership transfer that improves the balance, if any.
     fn leader(&self) -> Option<Step> {
         let weights = Weights::recorded(self.topology, Quantity::Load);
         let zone = self.topology.leader_zone();
@@ -293,18 +303,21 @@ impl<'v> View<'v> {
         Some(Step::TransferLeader { shard: shards[index], to })
     }
 
-    /// Leaves only the candidates in a zone, if there are any, and a pinned one.
+    /// Restricts the leader candidates to those in `zone` and any pinned leader, unless the zone
+    /// has no candidates.
     fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderChoice) {
         let is_there = |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in(Some(zone)));
         if shard == META_GROUP {
-            // Its leader's setting names the zone. Nodes with different ones must not take turns.
+            // Keep the meta leader in place. The preferred zone comes from that node's own
+            // configuration, so nodes that disagree could otherwise trade leadership forever.
             choice.pinned = choice.pinned.or(choice.current);
         } else if choice.candidates.iter().any(is_there) {
             choice.candidates.retain(|node| is_there(node) || choice.pinned == Some(*node));
         }
     }
 
-    /// The possible leaders of a group: reachable nodes that stay and have caught up.
+    /// Determines a group's leader candidates: the voters that are reachable, caught up and not
+    /// leaving.
     fn choice(
         &self,
         weight: u64,
@@ -326,26 +339,28 @@ impl<'v> View<'v> {
         LeaderChoice { candidates, pinned: group.pinned, current, weight }
     }
 
-    /// Whether a voter can take over: it is reachable and has almost all entries of the leader.
+    /// Returns whether a voter can become leader: it is reachable, caught up and not marked as
+    /// unfit.
     fn may_lead(&self, observation: &ShardObservation, node: NodeId) -> bool {
         self.observed.reaches(node)
             && observation.caught_up.contains(&node)
             && !observation.unfit.contains(&node)
     }
 
-    /// Whether a node leads the group and may continue to.
+    /// Returns whether `node` is the group's current leader and is allowed to remain so.
     fn keeps_lead(&self, observation: &ShardObservation, node: NodeId) -> bool {
         node == observation.leader && !observation.unfit.contains(&node) && self.stays(node)
     }
 
-    /// Whether a node is active and not corrupt. A corrupt node might be unable to send copies.
+    /// Returns whether a node is active and free of corruption. A corrupt node makes a poor leader,
+    /// because it may be unable to send its data to new replicas.
     fn stays(&self, node: NodeId) -> bool {
         self.state(node) == Some(NodeState::Active) && self.topology.corruption(node).is_none()
     }
 
-    /// Removes a node that is gone, or was drained for removal, once nothing lists it any more.
+    /// Returns a step that removes a gone or decommissioned node once no group refers to it.
     fn removal(&self) -> Option<Step> {
-        // The members of a group without a recent report are unknown.
+        // Wait until every group has reported, because a silent group might still include the node.
         if self.observed.shards.len() != self.topology.groups().len() {
             return None;
         }

@@ -1,8 +1,9 @@
-//! Chooses the next move towards the wanted placement.
+//! Chooses the next replica move toward the desired placement.
 //!
-//! The wanted placement is computed again after each move, and a part of it may have to wait: for a
-//! split, or for a node. Moves that only complement that part would be undone and repeated without
-//! end. So while anything waits, a move must be useful by itself.
+//! The desired placement is recomputed after every move, and parts of it may be blocked by a
+//! pending split or an unavailable node. A move that only makes sense together with a blocked one
+//! would be undone and redone endlessly. While anything is blocked, a move is therefore started
+//! only if it is an improvement on its own.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::reconcile::{Step, View};
 use crate::shards::ShardId;
 use crate::topology::{Change, Move, Topology};
 
-/// The data of each shard and of each node. Running moves count as done.
+/// The data weight of each shard and each node, treating moves in progress as complete.
 struct Shares {
     shards: Weights,
     nodes: BTreeMap<NodeId, u64>,
@@ -39,12 +40,14 @@ impl Shares {
 }
 
 impl View<'_> {
-    /// Begins the most urgent move: that of the group which can lose the fewest voters.
+    /// Returns a step that begins the most urgent move, favoring the group that can tolerate the
+    /// fewest further failures.
     pub(super) fn new_move(&self) -> Option<Step> {
         let busy = self.busy();
         let wanted = wanted(self.topology);
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
-        // After the split, a part of the shard may be enough to copy.
+        // Postpone moving a shard that is about to be split, because afterwards only part of it may
+        // need to be copied.
         let splits = self.due_splits();
         let idle = idle.filter(|(shard, ..)| !splits.contains_key(shard));
         let shares = Shares::of(self.topology);
@@ -63,7 +66,7 @@ impl View<'_> {
                 return None;
             }
             let reached = group.voters.iter().filter(|&&node| self.observed.reaches(node)).count();
-            // How many more voters may fail.
+            // Number of further voter failures that the group can survive.
             let spare = reached.saturating_sub(group.voters.len() / 2 + 1);
             Some(((is_complement, spare), shard, step))
         });
@@ -71,7 +74,8 @@ impl View<'_> {
         Some(Step::Log(Change::BeginMove { shard, step }))
     }
 
-    /// Whether all groups can begin a move, and all active nodes can get a copy.
+    /// Returns whether nothing is blocked: every group can begin a move, and every active node can
+    /// receive a replica.
     fn is_calm(&self) -> bool {
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         let mut active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
@@ -80,7 +84,8 @@ impl View<'_> {
             && active.all(|node| self.observed.takes_copies(node.id))
     }
 
-    /// Whether a move improves the number of copies, their zones or the balance without other moves.
+    /// Returns whether a move improves the replica count, zone spread or balance on its own,
+    /// without further moves.
     fn is_useful(&self, shard: ShardId, voters: &NodeSet, step: &Move, shares: &Shares) -> bool {
         let Some((&new, &old)) = step.add.first().zip(step.remove.first()) else { return true };
         let zone = self.topology.leader_zone();
@@ -92,7 +97,7 @@ impl View<'_> {
             || (is_preferred(&new) && !voters.iter().any(is_preferred))
     }
 
-    /// The number of copies that each node sends or receives.
+    /// Returns the number of replica copies that each node is currently sending or receiving.
     pub(super) fn busy(&self) -> BTreeMap<NodeId, usize> {
         let mut busy = BTreeMap::new();
         for (shard, group) in self.topology.groups() {
@@ -100,7 +105,8 @@ impl View<'_> {
                 continue;
             };
             let observation = self.observed.shards.get(&shard);
-            // A complete copy may wait long for an unreachable voter. That must not delay repairs.
+            // Do not count a finished copy that is only waiting for an unreachable voter, because
+            // it could hold up repairs for a long time.
             if observation.is_some_and(|observation| step.add.is_subset(&observation.caught_up))
                 && self.safety(shard, &group.voters, step) == MoveSafety::Waits
             {
@@ -115,8 +121,9 @@ impl View<'_> {
         busy
     }
 
-    /// A move from the current voters towards the wanted ones. It replaces one voter, or grows to
-    /// the next odd number, or removes surplus voters. So the number of voters stays odd.
+    /// Chooses one move from the current voters toward the desired ones. The move replaces one
+    /// voter, grows the group to the next odd size, or removes surplus voters, so the number of
+    /// voters stays odd.
     fn move_towards(
         &self,
         shard: ShardId,
@@ -163,8 +170,9 @@ impl View<'_> {
             && self.safety(shard, voters, step) == MoveSafety::Safe
     }
 
-    /// Replaces one voter. Both lists are in the order of preference, but zones come first: a move
-    /// for balance must not give one zone the majority, not even until the next move.
+    /// Chooses a move that replaces one voter. `add` and `remove` are in order of preference, but
+    /// zone spread takes priority: rebalancing must not put a majority in one zone, even
+    /// temporarily.
     fn replacement(
         &self,
         shard: ShardId,
@@ -187,7 +195,7 @@ impl View<'_> {
         moves.min_by_key(|(rank, _)| *rank).map(|(_, step)| step)
     }
 
-    /// The number of pairs of voters that share a zone. Gone nodes do not count.
+    /// Counts the pairs of voters that share a zone, ignoring gone nodes.
     fn crowding(&self, voters: &NodeSet) -> usize {
         let nodes = voters.iter().filter_map(|id| self.topology.node(*id));
         let nodes = nodes.filter(|node| node.state != NodeState::Gone);
@@ -195,8 +203,8 @@ impl View<'_> {
         (0..zones.len()).map(|at| zones[..at].iter().filter(|it| **it == zones[at]).count()).sum()
     }
 
-    /// Other nodes that could have a replica, so that a repair or a drain need not wait for an
-    /// unreachable one. Nodes with the fewest replicas come first.
+    /// Returns alternative nodes for a replica, so that a repair or drain does not have to wait for
+    /// an unreachable destination. Nodes with the fewest replicas come first.
     fn substitutes(&self, voters: &NodeSet, wanted: &NodeSet) -> Vec<NodeId> {
         let held = |node: NodeId| {
             self.topology.groups().filter(|(_, group)| group.outcome().contains(&node)).count()
@@ -208,7 +216,7 @@ impl View<'_> {
         nodes
     }
 
-    /// How valuable a replica on this node is. The least valuable is removed first.
+    /// Ranks how valuable a replica on this node is. The lowest-ranked replica is removed first.
     fn worth(&self, node: NodeId) -> u8 {
         match (self.state(node), self.observed.reaches(node)) {
             (None | Some(NodeState::Gone), _) => 0,

@@ -1,18 +1,19 @@
-//! The steps of one move, from the observed state of its group.
+//! Advances a replica move that is in progress. The next step follows from the group's observed
+//! state:
 //!
-//! | observed | next |
+//! | observed state | next step |
 //! |---|---|
-//! | the voters of the outcome | remove leftover learners, then `FinishMove` |
-//! | voters that are neither the old ones, nor the outcome, nor both | abort: the topology was wrong about the group |
-//! | the move cannot succeed or would drop a needed copy, and no new node votes yet | remove the new learners, then `AbortMove` |
-//! | the move waits for a voter that is being drained | abort, so that this voter is replaced first |
+//! | the group has its target voters | remove leftover learners, then `FinishMove` |
+//! | the voters are not the old set, the target set or their union | abort, because the topology was wrong about the group |
+//! | the move cannot succeed or would drop a needed replica, and no new node votes yet | remove the new learners, then `AbortMove` |
+//! | the move is waiting for a voter that is being drained | abort, so that this voter is replaced first |
 //! | a new node is not a learner yet | `AddLearner`, or wait until it is reachable |
-//! | a new node is behind | wait |
-//! | a working voter is removed, and a needed one is unreachable or broken | wait |
-//! | no majority of the outcome is reachable and up to date | wait |
-//! | the leader is removed, and no voter stays | `ChangeVoters` to old and new voters together |
-//! | the leader is removed | `TransferLeader` to an up-to-date voter that stays, or wait for one |
-//! | otherwise | `ChangeVoters` to the outcome |
+//! | a new node is still catching up | wait |
+//! | a healthy voter would be removed while a needed one is unreachable or broken | wait |
+//! | the target voters lack a reachable, up-to-date majority | wait |
+//! | the leader and all other voters are being removed | `ChangeVoters` to the union of old and new voters |
+//! | the leader is being removed | `TransferLeader` to an up-to-date remaining voter, or wait for one |
+//! | otherwise | `ChangeVoters` to the target voters |
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::sound_copies::MoveSafety;
@@ -29,7 +30,7 @@ pub(super) struct RunningMove<'c> {
 }
 
 impl RunningMove<'_> {
-    /// The next step; `None` while waiting.
+    /// Returns the move's next step, or `None` if it must wait.
     pub fn next(&self) -> Option<Step> {
         let shard = self.shard;
         let outcome = self.group.outcome();
@@ -43,7 +44,8 @@ impl RunningMove<'_> {
         let before = &self.group.voters;
         let both: NodeSet = before.union(&outcome).copied().collect();
         let is_known = self.observation.voters == *before || self.observation.voters == both;
-        // Once a new node votes, the move can only go forward.
+        // Check safety only before the voters have changed. Once a new node has a vote, the move
+        // can no longer be aborted.
         let safety = match self.observation.voters == *before {
             true => self.view.safety(shard, before, self.step),
             false => MoveSafety::Safe,
@@ -72,8 +74,9 @@ impl RunningMove<'_> {
         self.successor(&outcome).map(|to| Step::TransferLeader { shard, to })
     }
 
-    /// Whether to abort the move: no new node votes yet, and either a new node is not active any
-    /// more or makes no progress, or a majority of the outcome is lost.
+    /// Returns whether the move should be aborted because a new node is stalled or no longer
+    /// active, or because a majority of the target voters is lost. This applies only while no new
+    /// node has a vote.
     fn cannot_succeed(&self, outcome: &NodeSet) -> bool {
         if !self.step.add.is_disjoint(&self.observation.voters) {
             return false;
@@ -82,7 +85,7 @@ impl RunningMove<'_> {
             self.view.state(*node) == Some(NodeState::Gone)
                 || self.view.observed.reachability(*node) == Reachability::Lost
         };
-        // A lost node need not be marked as gone: another group may still wait for it.
+        // A lost node may not be marked as gone yet, because another group may still depend on it.
         let leaves =
             |node: &NodeId| self.view.state(*node) != Some(NodeState::Active) || lost(node);
         let is_stalled =
@@ -92,7 +95,8 @@ impl RunningMove<'_> {
             || alive * 2 <= outcome.len()
     }
 
-    /// Whether the move keeps a draining node whose copy is missing.
+    /// Returns whether the target voters include a draining node whose replica is unreachable or
+    /// broken.
     fn blocks_drain(&self, outcome: &NodeSet) -> bool {
         let view = self.view;
         let is_missing =
@@ -100,7 +104,8 @@ impl RunningMove<'_> {
         outcome.iter().any(|&it| view.state(it) == Some(NodeState::Draining) && is_missing(it))
     }
 
-    /// The next step of aborting.
+    /// Returns the next step in aborting the move: removing any learners first, then logging the
+    /// abort.
     fn abort(&self) -> Step {
         let shard = self.shard;
         let step = self.step.clone();
@@ -110,17 +115,18 @@ impl RunningMove<'_> {
         }
     }
 
-    /// Whether these voters could commit entries at once.
+    /// Returns whether a majority of `voters` is reachable and caught up, so that they could commit
+    /// entries immediately.
     fn can_commit(&self, voters: &NodeSet) -> bool {
-        // The leader counts as reachable, because it sent the observation. It may count as lost if
-        // it was removed and has returned.
+        // Always count the leader as reachable, because it sent this observation. It may be marked
+        // as lost if it was removed and has since returned.
         let able = |&&node: &&NodeId| {
             node == self.observation.leader || self.reaches(node) && self.has_all(node)
         };
         voters.iter().filter(able).count() * 2 > voters.len()
     }
 
-    /// The next leader, if the current one is removed.
+    /// Chooses a remaining voter to take over from a leader that is being removed.
     fn successor(&self, outcome: &NodeSet) -> Option<NodeId> {
         let able = |node: &NodeId| self.view.may_lead(self.observation, *node);
         let mut staying: Vec<_> = outcome.intersection(&self.observation.voters).copied().collect();

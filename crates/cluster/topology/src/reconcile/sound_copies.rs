@@ -1,7 +1,8 @@
-//! Whether a move would drop a sound copy that its group needs.
+//! Checks whether a move would drop a healthy replica that its group still needs.
 //!
-//! The placement does not know which nodes answer, and a node may fail while a move copies. So each
-//! move is checked when it begins, and again until its group changes the voters.
+//! Placement does not know which nodes are reachable, and a node can fail while data is being
+//! copied. Each move is therefore checked when it begins, and rechecked until the group changes its
+//! voters.
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::{Reachability, View};
@@ -11,9 +12,9 @@ use crate::topology::{Corruption, Move};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveSafety {
     Safe,
-    /// Safe once the unreachable or broken voters of its outcome are back.
+    /// The move becomes safe once the unreachable or broken voters in its target set recover.
     Waits,
-    /// It removes a sound copy, and leaves too few.
+    /// The move would remove a healthy replica and leave the group with too few.
     Unsafe,
 }
 
@@ -22,7 +23,8 @@ impl View<'_> {
         if !step.remove.is_disjoint(&self.topology.forced_drains()) {
             return MoveSafety::Safe;
         }
-        // A cluster that is too small for its replication factor can still move its copies.
+        // Require no more replicas than the group has now, so that a cluster that is too small for
+        // its replication factor can still move them.
         let needed = usize::from(self.topology.required_copies(shard).get()).min(voters.len());
         let outcome = step.outcome(voters);
         let leaves_too_few = |counts: &dyn Fn(NodeId) -> bool| {
@@ -43,7 +45,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether the cluster still counts on the copies of a node.
+    /// Returns whether a node's replicas can still be relied on: it is not gone, lost or leaving
+    /// because of corruption.
     fn is_sound(&self, node: NodeId) -> bool {
         self.state(node) != Some(NodeState::Gone)
             && self.observed.reachability(node) != Reachability::Lost

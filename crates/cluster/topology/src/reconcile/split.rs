@@ -1,8 +1,8 @@
-//! When a shard is split, and where.
+//! Decides when to split a shard, and at which slot range.
 //!
-//! A shard is split if it has more than the [`wanted_width`], or too much data or load. It is cut
-//! in the middle of its ranges: widths that are multiples of each other are easy to spread evenly.
-//! Shards are never merged. A replicated server has one shard.
+//! A shard is split if it is wider than [`wanted_width`], or has too much data or load. It is
+//! normally cut in half, because shards whose widths are multiples of each other are easy to
+//! distribute evenly. Shards are never merged, and a replicated server always has exactly one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,23 +14,26 @@ use crate::reconcile::{ShardObservation, Step, View};
 use crate::shards::ShardId;
 use crate::topology::{Change, Replicas};
 
-/// No split begins while this many groups have no report, as those that are being split.
+/// No new split starts while this many groups lack a recent report, as groups do while they are
+/// being split.
 const MOST_UNREPORTED: usize = 4;
 
 impl View<'_> {
-    /// Logs a split that a group has committed.
+    /// Returns a step that records in the topology a split that a group has already committed.
     pub(super) fn noted_split(&self) -> Option<Step> {
         self.seen().find_map(|(shard, _, observation)| {
             let is_new = |into: &&ShardId| self.topology.replicas(**into).is_none();
-            // The first split has the highest number: a shard cannot split off a range twice.
+            // Record splits in the order in which they happened. The earliest has the highest
+            // number, because each split gives away the top of the shard's remaining ranges.
             let into = *observation.split_off.iter().rfind(is_new)?;
             Some(Step::Log(Change::Split { shard, into }))
         })
     }
 
-    /// Splits the widest of the shards that are due.
+    /// Returns a step that splits the widest shard among those that are due.
     pub(super) fn new_split(&self) -> Option<Step> {
-        // A large cluster has many moves at once, whose groups have no report during each order.
+        // Do not count groups with a move in progress. A large cluster runs many moves at once, and
+        // each such group has no report while it executes a step.
         let idle = self.topology.groups().filter(|(_, group)| group.running.is_none());
         if idle.filter(|(shard, _)| !self.observed.shards.contains_key(shard)).count()
             >= MOST_UNREPORTED
@@ -43,7 +46,8 @@ impl View<'_> {
         Some(Step::Split { shard, into })
     }
 
-    /// The shards that should and can be split now, each with the new shard.
+    /// Returns the shards that need splitting and are ready for it, each mapped to the id of the
+    /// new shard.
     pub(super) fn due_splits(&self) -> BTreeMap<ShardId, ShardId> {
         if self.topology.mode() == Mode::Replicated {
             return BTreeMap::new();
@@ -55,7 +59,8 @@ impl View<'_> {
         let due = self.stable().filter_map(|(shard, group, observation)| {
             let width = map.width(shard);
             let is_due = width > wanted || (width > 1 && self.observed.outgrown.contains(&shard));
-            // The first cut is at a third, if more than two shards are wanted.
+            // If more than two shards are needed, make the very first cut at one third instead of
+            // one half.
             let is_third = width == map.most().get() && wanted < width.div_ceil(2);
             let kept = if is_third { (width + 1) / 3 } else { width.div_ceil(2) };
             (is_due && group.voters.len() == copies && self.is_whole(group, observation))
@@ -64,8 +69,8 @@ impl View<'_> {
         due.collect()
     }
 
-    /// Whether all voters are reachable and up to date, and there are no other copies: then the new
-    /// group has as many.
+    /// Returns whether all voters are reachable and caught up and the group has no learners. A
+    /// shard split off from such a group starts with a full set of replicas.
     fn is_whole(&self, group: &Replicas, observation: &ShardObservation) -> bool {
         let is_there = |node| self.observed.reaches(node) && observation.caught_up.contains(&node);
         observation.voters == group.voters
@@ -87,7 +92,8 @@ mod tests {
     use crate::testing::{active, set};
     use crate::topology::Topology;
 
-    /// Nodes that all have every group, so that only splits are left to do.
+    /// Builds a growing cluster whose groups already have all their replicas, so that only splits
+    /// remain to be done.
     fn growing(nodes: usize, most: u16) -> Topology {
         let mut topology = active(1, 3, &vec![None; nodes]);
         topology.shards = ShardMap::from(Sharding::Growing(ShardCount::new(most).unwrap()));
@@ -118,12 +124,13 @@ mod tests {
         View { topology, observed, limits: Limits::default() }.new_split()
     }
 
-    /// The sizes of the shards after all splits.
+    /// Applies all due splits with one node per host, and returns the resulting shard widths.
     fn grown(nodes: usize, most: u16) -> Vec<usize> {
         grown_on(nodes, nodes, most)
     }
 
-    /// As `grown`, with the nodes on this number of hosts.
+    /// Applies all due splits with the nodes spread over `hosts` hosts, and returns the resulting
+    /// shard widths.
     fn grown_on(hosts: usize, nodes: usize, most: u16) -> Vec<usize> {
         let mut topology = growing(nodes, most);
         for node in topology.nodes.values_mut() {
@@ -155,7 +162,8 @@ mod tests {
     #[test]
     fn the_order_of_splits_does_not_change_the_wanted_width() {
         let mut topology = growing(4, 1024);
-        // Only shard 172, of 170 ranges, is left to split. Shard 1 has 86.
+        // After these splits, only shard 172, with 170 ranges, is still too wide. Shard 1 has 86
+        // ranges.
         for shard in [87, 172, 342, 428, 513, 599, 684, 770, 855, 940] {
             topology.shards.open(ShardId(shard));
         }
@@ -253,7 +261,8 @@ mod tests {
         assert_eq!(step(&topology, &observed), None);
     }
 
-    /// For example if the second one was ordered before the first was reported.
+    /// A group can report two splits at once, for example if the second was requested before the
+    /// first was reported.
     #[test]
     fn two_splits_of_a_group_are_logged_in_order() {
         let mut topology = growing(3, 64);

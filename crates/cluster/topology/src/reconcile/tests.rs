@@ -1,4 +1,5 @@
-//! Each row of the table in `running_move.rs`, and all other steps, by example.
+//! Example-based tests for every row of the table in `running_move.rs`, and for the reconciler's
+//! other steps.
 
 use proptest::prelude::{any, proptest};
 
@@ -11,8 +12,8 @@ use crate::topology::{Corruption, NewNode};
 
 const SHARD: ShardId = ShardId(1);
 
-/// Four nodes. Shard 1 is on nodes 1, 2 and 3 and moves from 2 to 4. The meta group is stable on 1,
-/// 2 and 3.
+/// Builds a four-node cluster with both groups on nodes 1, 2 and 3, and begins the given move for
+/// shard 1.
 fn moving(add: &[u64], remove: &[u64]) -> Topology {
     let mut topology = active(1, 3, &[None; 4]);
     place(&mut topology, 0, &[1, 2, 3]);
@@ -35,7 +36,8 @@ fn observation(leader: u64, voters: &[u64], learners: &[u64], behind: &[u64]) ->
     }
 }
 
-/// All nodes except `unreachable` answer, and the group is as observed.
+/// Builds an observed state with the given report for shard 1, in which all nodes except
+/// `unreachable` respond.
 fn seen(topology: &Topology, observation: ShardObservation, unreachable: &[u64]) -> Observed {
     let node = |id| match unreachable.contains(&id) {
         true => (NodeId(id), Reachability::Unreachable),
@@ -50,7 +52,8 @@ fn next(topology: &Topology, observation: ShardObservation, unreachable: &[u64])
     next_step(topology, &seen(topology, observation, unreachable), Limits::default())
 }
 
-/// As `next`, with the meta group on node 1.
+/// Returns the reconciler's next step when the meta group has also reported, with node 1 as its
+/// only voter.
 fn next_of_all(
     topology: &Topology,
     seen_of_shard: ShardObservation,
@@ -93,7 +96,7 @@ fn a_move_waits_for_unreachable_nodes() {
     let topology = moving(&[4], &[2]);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[], &[]), &[4]), None);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[4]), None);
-    // Node 2 keeps its copy while node 3 is away.
+    // Node 2 must keep its replica while node 3 is unreachable.
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3]), None);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[2]), voters(&[1, 3, 4]));
     let mut lone = moving(&[], &[2, 3]);
@@ -132,7 +135,8 @@ fn a_move_to_a_leaving_node_is_aborted() {
     let abort = Some(Step::Log(Change::AbortMove { shard: SHARD, step }));
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[4]), &[]), forget);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[], &[]), &[]), abort);
-    // With a vote already, it goes forward, and away by a move of its own.
+    // If the draining node already has a vote, the move completes, and a separate move removes the
+    // node later.
     let voted = next(&topology, observation(1, &[1, 2, 3, 4], &[], &[]), &[]);
     assert_eq!(voted, voters(&[1, 3, 4]));
 }
@@ -152,8 +156,8 @@ fn a_copy_without_progress_makes_way_for_others() {
     assert_eq!(next(observed(&[4], &[])), voters(&[1, 3, 4]), "it has caught up");
 }
 
-/// The move was planned for outdated voters: its outcome contains a voter that the group has
-/// removed.
+/// The move was planned from a stale voter list, so its target includes a voter that the group has
+/// since removed.
 #[test]
 fn a_move_with_outdated_voters_is_aborted() {
     let mut topology = moving(&[4], &[3]);
@@ -210,7 +214,8 @@ fn a_lost_node_is_gone_only_if_its_groups_keep_a_majority() {
     place(&mut topology, 1, &[3, 4, 5]);
     let gone =
         |node| Some(Step::Log(Change::SetNodeState { node: NodeId(node), state: NodeState::Gone }));
-    // Nodes that are lost, and what follows. Shard 1 is not seen if it has no majority.
+    // Returns the next step when the given nodes are lost. `is_seen` is false if shard 1 has no
+    // quorum and therefore cannot report.
     let after = |topology: &Topology, lost: &[u64], is_seen: bool| {
         let mut observed = seen(topology, observation(3, &[3, 4, 5], &[], &[]), &[]);
         observed.nodes.extend(lost.iter().map(|id| (NodeId(*id), Reachability::Lost)));
@@ -218,20 +223,22 @@ fn a_lost_node_is_gone_only_if_its_groups_keep_a_majority() {
         next_step(topology, &observed, Limits::default())
     };
     assert_eq!(after(&topology, &[5], true), gone(5));
-    // Two of five are silent, which the meta group can do without: both may come back with what only they have.
+    // The meta group survives losing two of five nodes, but shard 1 does not. Neither node is
+    // marked as gone, because they may return with entries that only they have.
     assert_eq!(after(&topology, &[4, 5], false), None);
     assert_eq!(after(&topology, &[2, 5], true), gone(2), "shard 1 is not on it");
     topology.apply(&Change::note_corruption(NodeId(4), Some(Corruption::Goes))).unwrap();
     assert_eq!(after(&topology, &[5], true), None, "node 4 may leave");
     topology.apply(&Change::note_corruption(NodeId(4), None)).unwrap();
-    // The group has other voters than noted.
+    // The group's actual voters differ from those recorded in the topology.
     let mut observed = seen(&topology, observation(3, &[2, 3, 4], &[], &[]), &[4]);
     observed.nodes.insert(NodeId(2), Reachability::Lost);
     let adopt = Change::AdoptVoters { shard: SHARD, voters: set(&[2, 3, 4]) };
     assert_eq!(next_step(&topology, &observed, Limits::default()), Some(Step::Log(adopt)));
 }
 
-/// The voters change before the topology does.
+/// A group commits its new voters before the topology records them, so a node that is being added
+/// may already have a vote.
 #[test]
 fn a_node_that_may_vote_already_counts_as_a_voter() {
     let topology = moving(&[4], &[3]);

@@ -1,4 +1,4 @@
-//! The complete answers to Redis clients.
+//! Tests the exact `CLUSTER` replies that Redis clients receive.
 
 use super::*;
 use crate::testing::{active, place, put, set};
@@ -11,7 +11,8 @@ struct Cluster {
     outages: BTreeMap<ShardId, Outage>,
 }
 
-/// Four shards on nodes 1, 2 and 3; node 4 gets a copy of shard 4, which has no leader.
+/// Builds a cluster with four shards on nodes 1, 2 and 3. Shard 4 has no leader and is being copied
+/// to node 4.
 fn cluster() -> Cluster {
     let mut topology = active(4, 3, &[None; 4]);
     (0..=4).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));

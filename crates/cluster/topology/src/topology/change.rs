@@ -1,4 +1,5 @@
-//! All changes of a topology. The leader of the meta group applies them, and logs the result.
+//! The changes that can be made to a topology. The meta group's leader applies each one and logs
+//! the result.
 //!
 //! ```text
 //!  BeginMove ──▶ running ──▶ FinishMove    the group has committed the new voters
@@ -8,10 +9,10 @@
 //! ```
 //!
 //! # Invariants
-//! - Repeating a change has no effect and is no error, so a caller that missed the answer may
-//!   retry.
-//! - A refused change has no effect.
-//! - The epoch increases by one with each effective change.
+//! - Changes are idempotent. Repeating one succeeds without effect, so a caller that missed the
+//!   reply can retry.
+//! - A rejected change has no effect.
+//! - The epoch increases by one with every change that has an effect.
 
 use crate::error::{Error, Result};
 use crate::node::{Address, Incarnation, Node, NodeId, NodeSet, NodeState, Zone};
@@ -30,7 +31,7 @@ pub enum Applied {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewNode {
-    /// [`Topology::next_node`] or above.
+    /// The new node's id, which must be at least [`Topology::next_node`].
     pub id: NodeId,
     pub incarnation: Incarnation,
     pub client: Address,
@@ -41,18 +42,19 @@ pub struct NewNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     AddNode(NewNode),
-    /// A recovery makes a removed node active again, under its old id.
+    /// Makes a removed node active again under its old id. Used during cluster recovery.
     ReadmitNode(NewNode),
     SetNodeState {
         node: NodeId,
         state: NodeState,
     },
-    /// Drains a node even if groups lose copies. The operator accepts the copies that the active
-    /// nodes can hold, so this forces the drains that are running, too.
+    /// Drains a node even if groups lose replicas as a result. The operator accepts whatever
+    /// replica count the active nodes can provide, so any drains already in progress are forced as
+    /// well.
     ForceDrain {
         node: NodeId,
     },
-    /// Removes a node without replicas for good.
+    /// Permanently removes a node that no longer holds any replicas.
     RemoveNode {
         node: NodeId,
     },
@@ -69,34 +71,36 @@ pub enum Change {
         shard: ShardId,
         step: Move,
     },
-    /// The group has committed the outcome of the move as its voters.
+    /// Records that the group has committed the move's target voters.
     FinishMove {
         shard: ShardId,
         step: Move,
     },
-    /// The move is aborted: the voters are as before, and the new learners were removed.
+    /// Records that a move was abandoned: the voters are unchanged and the new learners have been
+    /// removed.
     AbortMove {
         shard: ShardId,
         step: Move,
     },
-    /// The group has other voters than the topology, for example after a manual recovery.
+    /// Updates the topology to match the group's actual voters, for example after a manual
+    /// recovery.
     AdoptVoters {
         shard: ShardId,
         voters: NodeSet,
     },
-    /// The group has committed a split: `into` owns the slots from its own range on, with the same
-    /// voters.
+    /// Records a split that the group has committed. The new shard `into` has the same voters and
+    /// owns the slots from its first range onward.
     Split {
         shard: ShardId,
         into: ShardId,
     },
-    /// An operator chooses the leader; `None`: the reconciler does.
+    /// Pins a group's leadership to a node. `None` returns the choice to the reconciler.
     PinLeader {
         shard: ShardId,
         leader: Option<NodeId>,
     },
     SetReplicationFactor(ReplicationFactor),
-    /// `None`: the default.
+    /// Sets a shared setting, or resets it to its default if `value` is `None`.
     SetSetting {
         name: String,
         value: Option<String>,
@@ -133,10 +137,11 @@ impl NewNode {
 }
 
 impl Topology {
-    /// Applies a change.
+    /// Applies a change, and increments the epoch if it had any effect.
     ///
     /// # Errors
-    /// The reason for which the change was refused. It has no effect then.
+    /// Fails if the change is not valid in the current state, in which case the topology is left
+    /// unmodified.
     pub fn apply(&mut self, change: &Change) -> Result<Applied> {
         let applied = match change {
             Change::AddNode(new) => self.add_node(new),
@@ -173,7 +178,7 @@ impl Topology {
         if self.nodes.len() >= MAX_NODES {
             return Err(Error::TooManyNodes { count: self.nodes.len() });
         }
-        // The last possible id would have no successor.
+        // Reject the largest possible id, because `next_node` would overflow.
         let next = node.0.checked_add(1).ok_or(Error::UnknownNode { node })?;
         self.check_addresses(node, &new.client, &new.peer)?;
         self.next_node = NodeId(next);
@@ -206,7 +211,7 @@ impl Topology {
             return Err(Error::ForbiddenState { node, from, to });
         }
         if from == NodeState::Gone && to != from {
-            // Another node may use its address now.
+            // Another node may have taken over this node's address while it was gone.
             let client = known.client.clone();
             let peer = known.peer.clone();
             self.check_addresses(node, &client, &peer)?;
@@ -225,7 +230,8 @@ impl Topology {
         }
         let mut forced = self.nodes_in(to);
         forced.insert(node);
-        // Only draining nodes are listed, so the list changes whenever the state does.
+        // The forced list contains only draining nodes, so a state change always changes the list
+        // too, and `applied` covers both.
         let applied = self.set_forced_drains(&forced)?;
         self.known(node)?.state = to;
         Ok(applied)
@@ -265,7 +271,8 @@ impl Topology {
                 && (same_peer || before.peer == *peer)
                 && (same_client || same_peer)
         };
-        // Two nodes have swapped addresses, or the other one has moved.
+        // If another node is registered at the new address, the two have swapped or the other has
+        // moved. Give it this node's old address.
         let other = self.nodes().find(is_there).map(|other| other.id);
         if let Some(other) = other {
             let other = self.known(other)?;
@@ -413,7 +420,7 @@ impl Topology {
         self.groups.get_mut(&shard).ok_or(Error::UnknownShard { shard })
     }
 
-    /// Whether another node uses the address of a gone node.
+    /// Returns whether `node` is gone and another node has since taken one of its addresses.
     pub fn is_displaced(&self, node: NodeId) -> bool {
         let node = self.node(node).filter(|node| node.state == NodeState::Gone);
         node.is_some_and(|node| self.check_addresses(node.id, &node.client, &node.peer).is_err())
@@ -433,7 +440,7 @@ impl Topology {
     }
 }
 
-/// Whether the group already has the outcome of this move.
+/// Returns whether the group's voters already reflect this move.
 fn is_done(step: &Move, group: &Replicas) -> bool {
     let moves = !(step.add.is_empty() && step.remove.is_empty());
     moves && step.add.is_subset(&group.voters) && step.remove.is_disjoint(&group.voters)

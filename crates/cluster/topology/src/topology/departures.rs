@@ -1,28 +1,30 @@
-//! Nodes that are to leave the cluster, because an operator wants it or because they are corrupt.
+//! Tracks nodes that are leaving the cluster, either at an operator's request or because they are
+//! corrupt.
 //!
-//! A node that an operator wants removed leaves once it has no replicas. Nodes whose stores hide
-//! keys because of corruption are replaced one after the other:
+//! A node that an operator has removed leaves once it holds no replicas. Nodes that cannot serve
+//! some keys because of corruption are replaced one at a time:
 //!
 //! ```text
 //!  (none) ─▶ waits: serves, but leads only if no other node can ─▶ may leave: counts as gone ─▶ removed
 //!     ▲────────────────────────────────────────────────────────────┘ it stays after all
 //! ```
 //!
-//! Each reason is a shared setting, which is removed with the node. Names and values never change.
+//! Each reason for leaving is stored as a shared setting, which is deleted together with the node.
+//! The names and values of these settings must never change.
 
 use crate::error::Result;
 use crate::node::{NodeId, NodeSet};
 use crate::topology::{Applied, Change, Topology};
 
-/// The ids of [`Topology::forced_drains`], separated by spaces.
+/// The setting that stores the node ids of [`Topology::forced_drains`], separated by spaces.
 const FORCED_SETTING: &str = "forced-drains";
 
-/// The progress of the replacement of a corrupt node.
+/// How far the replacement of a corrupt node has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Corruption {
-    /// It serves its intact keys until the other nodes can do without it.
+    /// The node keeps serving its intact keys until the cluster can do without it.
     Waits,
-    /// It may leave, so no other node counts on it.
+    /// The node is cleared to leave, and its replicas are no longer relied on.
     Goes,
 }
 
@@ -44,12 +46,12 @@ pub(super) fn corruption_setting(node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Whether an operator wants a node removed.
+    /// Returns whether an operator has requested the removal of `node`.
     pub fn leaves(&self, node: NodeId) -> bool {
         self.settings().contains_key(&leaving_setting(node))
     }
 
-    /// The draining nodes that lose their replicas even if no other node can take them.
+    /// Returns the draining nodes that give up their replicas even if no other node can take them.
     pub fn forced_drains(&self) -> NodeSet {
         let ids = self.settings().get(FORCED_SETTING).into_iter().flat_map(|ids| ids.split(' '));
         ids.filter_map(|id| id.parse().ok()).map(NodeId).collect()
@@ -61,33 +63,34 @@ impl Topology {
         self.set_setting(FORCED_SETTING, value.as_deref())
     }
 
-    /// Force applies to one drain, and not to a later one of the same node.
+    /// Clears a node's forced-drain flag, so that it does not carry over to a later drain.
     pub(super) fn end_forced_drain(&mut self, node: NodeId) -> Result<()> {
         let mut forced = self.forced_drains();
         forced.remove(&node);
         self.set_forced_drains(&forced).map(drop)
     }
 
-    /// The progress of the replacement of a node; `None` if its store is intact.
+    /// Returns the replacement state of a corrupt node, or `None` if its store is intact.
     pub fn corruption(&self, node: NodeId) -> Option<Corruption> {
         let text = self.settings().get(&corruption_setting(node))?;
-        // An unknown value of a newer release means that the node may leave.
+        // Treat an unrecognized value, written by a newer release, as meaning that the node may
+        // leave.
         Some(if text == Corruption::Waits.text() { Corruption::Waits } else { Corruption::Goes })
     }
 }
 
 impl Change {
-    /// Requests the removal of a node.
+    /// Returns the change that requests the removal of a node.
     pub fn note_leaving(node: NodeId) -> Change {
         Change::SetSetting { name: leaving_setting(node), value: Some("yes".to_owned()) }
     }
 
-    /// Cancels the removal of a node.
+    /// Returns the change that cancels the removal of a node.
     pub fn forget_leaving(node: NodeId) -> Change {
         Change::SetSetting { name: leaving_setting(node), value: None }
     }
 
-    /// `None`: the store is intact.
+    /// Returns the change that records a node's corruption state. `None` marks its store as intact.
     pub fn note_corruption(node: NodeId, corruption: Option<Corruption>) -> Change {
         let value = corruption.map(|corruption| corruption.text().to_owned());
         Change::SetSetting { name: corruption_setting(node), value }

@@ -1,5 +1,5 @@
-//! The topology: nodes, groups and shared settings, as the meta group stores them and all nodes
-//! know them.
+//! The cluster topology: the nodes, Raft groups and shared settings that the meta group stores and
+//! distributes to every node.
 //!
 //! ```text
 //!  Topology ── epoch, cluster id, replication factor, settings
@@ -9,20 +9,21 @@
 //!                   2:        voters 2 3 4   pinned to 3
 //! ```
 //!
-//! The leader of the meta group applies one [`Change`] after the other with [`Topology::apply`],
-//! and logs the whole resulting topology, so all nodes have the same one. The voters here follow
-//! what the Raft groups have committed: the membership in the group itself is authoritative.
+//! The meta group's leader applies one [`Change`] at a time with [`Topology::apply`] and logs the
+//! complete resulting topology, so all nodes end up with identical copies. The voter lists here
+//! only mirror what each Raft group has committed. If the two disagree, the group's own membership
+//! is authoritative.
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | the data |
-//! | `change.rs` | all changes |
+//! | `mod.rs` | the data model |
+//! | `change.rs` | the changes that can be applied |
 //! | `validate.rs` | the invariants |
-//! | `departures.rs` | nodes that an operator wants removed, and corrupt nodes that are replaced |
+//! | `departures.rs` | nodes that an operator is removing, and corrupt nodes that are being replaced |
 //!
 //! # Invariants
-//! Those of [`Topology::validate`]. They hold for every topology that was founded, changed by
-//! `apply` or decoded.
+//! [`Topology::validate`] lists the invariants. They hold for every topology, whether it was newly
+//! created, changed by `apply` or decoded.
 
 mod change;
 mod departures;
@@ -45,47 +46,50 @@ pub use departures::Corruption;
 
 pub const MAX_NODES: usize = 1024;
 pub const MAX_SETTINGS: usize = 256;
-/// In bytes.
+/// Maximum length of a topology setting's name, in bytes.
 pub const MAX_SETTING_NAME: usize = 64;
-/// In bytes. The longest value is that of all libraries of functions.
+/// Maximum length of a topology setting's value, in bytes. The largest value is the one that holds
+/// all function libraries.
 pub const MAX_SETTING_VALUE: usize = 512 << 10;
-/// The maximum number of voters after a move.
+/// Maximum number of voters that a group may have once a move completes.
 pub const MAX_VOTERS: usize = 5;
 
 const LEADER_ZONE_SETTING: &str = "leader-zone";
 
-/// Increases by one with each effective change. The first topology has epoch 1.
+/// The version of a topology. It starts at 1 and increases by one with every change that has an
+/// effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// The number of replicas of each shard, if there are enough nodes.
+/// The number of replicas of each shard, provided that there are enough nodes.
 ///
-/// An even number of voters survives no more failures than one voter fewer, so it is odd.
+/// It is always odd, because an even number of voters tolerates no more failures than the next
+/// lower odd number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ReplicationFactor {
-    /// No redundancy.
+    /// A single replica, with no redundancy.
     One,
-    /// Survives the loss of one node.
+    /// Three replicas, which tolerate the loss of one node.
     Three,
-    /// Survives the loss of two nodes.
+    /// Five replicas, which tolerate the loss of two nodes.
     Five,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicas {
-    /// As far as the meta group knows.
+    /// The group's voters as last recorded by the meta group.
     pub voters: NodeSet,
-    /// The running move.
+    /// The replica move in progress, if any.
     pub running: Option<Move>,
-    /// The leader that an operator chose, as long as it has a vote.
+    /// The leader pinned by an operator. The pin is cleared if that node stops being a voter.
     pub pinned: Option<NodeId>,
 }
 
-/// A change of a group's voters. New voters are learners until they have caught up; then all
-/// changes take effect at once.
+/// A planned change to a group's voters. New nodes join as learners, and once they have caught up,
+/// all additions and removals take effect together.
 ///
-/// Growing from one voter to three is one move. So there are never two voters, of which neither may
-/// fail.
+/// Growing from one voter to three is a single move. This avoids passing through two voters, where
+/// the failure of either would stop the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Move {
     pub add: NodeSet,
@@ -100,17 +104,20 @@ pub struct Topology {
     pub(crate) factor: ReplicationFactor,
     pub(crate) next_node: NodeId,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// The meta group, and each open shard.
+    /// The replicas of the meta group and of every existing shard.
     pub(crate) groups: BTreeMap<ShardId, Replicas>,
     pub(crate) settings: BTreeMap<String, String>,
 }
 
 impl ReplicationFactor {
-    /// The meta group is small and needed by all.
+    /// The meta group's replication factor. It uses the maximum, because the group is small and
+    /// every node depends on it.
     pub const META: ReplicationFactor = ReplicationFactor::Five;
 
+    /// Converts a number of replicas to a replication factor.
+    ///
     /// # Errors
-    /// [`Error::ReplicationFactor`] unless it is 1, 3 or 5.
+    /// Returns [`Error::ReplicationFactor`] unless `factor` is 1, 3 or 5.
     pub fn new(factor: u8) -> Result<ReplicationFactor> {
         match factor {
             1 => Ok(ReplicationFactor::One),
@@ -130,31 +137,31 @@ impl ReplicationFactor {
 }
 
 impl Move {
-    /// The voters after the move.
+    /// Returns the voter set that results from applying this move to `voters`.
     pub fn outcome(&self, voters: &NodeSet) -> NodeSet {
         voters.difference(&self.remove).chain(&self.add).copied().collect()
     }
 }
 
 impl Replicas {
-    /// Nodes that are getting a replica.
+    /// Iterates over the nodes that the current move is adding.
     pub fn learners(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.running.iter().flat_map(|running| &running.add).copied()
     }
 
-    /// All nodes that have a replica or are getting one.
+    /// Iterates over all nodes that hold a replica or are receiving one.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.voters.iter().copied().chain(self.learners())
     }
 
-    /// All sets of voters that the group may have now: the known one, and during a move its
-    /// outcome.
+    /// Iterates over the voter sets that the group may currently have: the recorded one and, during
+    /// a move, the target set.
     pub fn electorates(&self) -> impl Iterator<Item = NodeSet> + use<> {
         let outcome = self.running.is_some().then(|| self.outcome());
         std::iter::once(self.voters.clone()).chain(outcome)
     }
 
-    /// The voters after the running move, if any.
+    /// Returns the voters that the group will have once its current move, if any, completes.
     pub fn outcome(&self) -> NodeSet {
         match &self.running {
             Some(running) => running.outcome(&self.voters),
@@ -164,7 +171,7 @@ impl Replicas {
 }
 
 impl Topology {
-    /// A new cluster, with all replicas on its first node.
+    /// Creates the topology of a new cluster, with all replicas on its first node.
     pub fn found(
         cluster: ClusterId,
         shards: impl Into<ShardMap>,
@@ -194,7 +201,7 @@ impl Topology {
         self.cluster
     }
 
-    /// Returns the same topology as that of another cluster.
+    /// Returns this topology with a different cluster id.
     #[must_use]
     pub fn with_cluster(self, cluster: ClusterId) -> Topology {
         Topology { cluster, ..self }
@@ -208,12 +215,13 @@ impl Topology {
         self.factor
     }
 
-    /// The replication factor of a group. The meta group has its own.
+    /// Returns a group's replication factor. The meta group's is independent of the configured one.
     pub fn factor_of(&self, shard: ShardId) -> ReplicationFactor {
         if shard == META_GROUP { ReplicationFactor::META } else { self.factor }
     }
 
-    /// The copies that a group must keep. The meta group has more if there are nodes for them.
+    /// Returns the number of replicas that a group is required to keep. The meta group grows beyond
+    /// this if there are enough nodes.
     pub fn required_copies(&self, shard: ShardId) -> ReplicationFactor {
         if shard == META_GROUP { self.factor.max(ReplicationFactor::Three) } else { self.factor }
     }
@@ -234,7 +242,7 @@ impl Topology {
         self.nodes().filter(|node| node.state == state).map(|node| node.id).collect()
     }
 
-    /// The meta group, then the shards.
+    /// Iterates over all Raft groups: the meta group first, then the data shards.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (ShardId, &Replicas)> {
         self.groups.iter().map(|(shard, group)| (*shard, group))
     }
@@ -243,14 +251,14 @@ impl Topology {
         self.groups.get(&shard)
     }
 
-    /// The groups with a replica on a node, also those that are getting one.
+    /// Iterates over the groups for which `node` holds or is receiving a replica.
     pub fn groups_of(&self, node: NodeId) -> impl Iterator<Item = ShardId> + '_ {
         self.groups()
             .filter(move |(_, group)| group.holders().any(|holder| holder == node))
             .map(|(shard, _)| shard)
     }
 
-    /// How clients see the cluster.
+    /// Returns whether the cluster appears to clients as sharded or as a single replicated server.
     pub fn mode(&self) -> Mode {
         match self.settings.contains_key(REPLICATED_SETTING) {
             true => Mode::Replicated,
@@ -258,17 +266,17 @@ impl Topology {
         }
     }
 
-    /// The version that decides which features the nodes may use.
+    /// Returns the cluster version, which determines the features that nodes may use.
     pub fn version(&self) -> ClusterVersion {
         self.settings.get(VERSION_SETTING).and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 
-    /// The zone that is preferred for leaders. Each shard has a replica there.
+    /// Returns the zone in which leaders are preferred, if any. Every shard keeps a replica there.
     pub fn leader_zone(&self) -> Option<Zone> {
         self.settings.get(LEADER_ZONE_SETTING)?.parse().ok()
     }
 
-    /// The settings that all nodes share.
+    /// Returns the settings that are shared by all nodes.
     pub fn settings(&self) -> &BTreeMap<String, String> {
         &self.settings
     }

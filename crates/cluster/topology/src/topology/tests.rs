@@ -1,4 +1,4 @@
-//! The effect of each change, repeated changes, and refused ones.
+//! Tests the effect of each topology change, including repeated and rejected changes.
 
 use proptest::prelude::*;
 
@@ -92,11 +92,11 @@ fn two_nodes_do_not_share_an_address() {
         let change = Change::SetAddresses { node, client, peer };
         refused(&mut topology, change, error(address));
     }
-    // But a dead node's address may be used again.
+    // The address of a gone node may be reused.
     put(&mut topology, 2, NodeState::Gone);
     let heir = NewNode { id: NodeId(3), incarnation: Incarnation(3), ..new_node(2, None) };
     once(&mut topology, Change::AddNode(heir));
-    // Then the dead one cannot come back there.
+    // Once its address is reused, the gone node cannot return at that address.
     assert!(topology.is_displaced(NodeId(2)));
     let NewNode { client: address, .. } = new_node(2, None);
     let back = Change::SetNodeState { node: NodeId(2), state: NodeState::Active };
@@ -106,7 +106,7 @@ fn two_nodes_do_not_share_an_address() {
     once(&mut topology, back);
 }
 
-/// For example containers that were started in another order.
+/// Nodes can swap addresses, for example when containers are restarted in a different order.
 #[test]
 fn nodes_may_swap_their_addresses() {
     for same_client in [false, true] {
@@ -186,7 +186,7 @@ fn a_move_begins_and_ends() {
     put(&mut topology, 2, NodeState::Active);
     once(&mut topology, finish(1, &grow));
     assert_eq!(topology.replicas(ShardId(1)).unwrap().voters, set(&[1, 2, 3]));
-    // A caller that missed the answer begins the move again, or aborts it.
+    // A caller that missed the reply may try to begin or abort the finished move.
     assert_eq!(topology.apply(&begin(1, &grow)), Ok(Applied::Unchanged));
     refused(&mut topology, abort(1, &grow), Error::NoSuchMove { shard: ShardId(1) });
 
@@ -218,7 +218,7 @@ fn impossible_moves_are_refused() {
     ] {
         let refusal = topology.apply(&begin(1, &impossible));
         let as_wanted = matches!(refusal, Err(Error::ImpossibleMove { .. }));
-        // What is so already is no error.
+        // A move whose result already holds succeeds without effect.
         let is_so = impossible == step(&[3], &[]) || refusal == Ok(Applied::Unchanged);
         assert!(as_wanted || is_so, "{impossible:?}: {refusal:?}");
     }
@@ -285,7 +285,7 @@ fn broken_invariants_are_named() {
 }
 
 proptest! {
-    /// Whatever changes are applied: the topology stays valid, a refused or repeated change has no
+    /// For any sequence of changes, the topology stays valid, rejected and repeated changes have no
     /// effect, and the epoch counts the effective ones.
     #[test]
     fn any_changes(changes in proptest::collection::vec(crate::testing::any_change(), 0..60)) {

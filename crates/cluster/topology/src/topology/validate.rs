@@ -1,4 +1,4 @@
-//! The invariants of every topology.
+//! Checks the invariants that every topology must satisfy.
 
 use crate::error::{Error, Result};
 use crate::node::{Node, NodeState};
@@ -8,19 +8,21 @@ use crate::topology::{
 };
 
 impl Topology {
-    /// Checks the invariants:
+    /// Checks the topology's invariants:
     ///
     /// 1. The epoch is not 0.
-    /// 2. There are 1 to 1024 nodes, each under its own id, and all ids are below the next one.
-    /// 3. No two nodes share a client or a peer address, except with nodes that are gone.
-    /// 4. There is a group for each shard, and the meta group.
-    /// 5. Each group has a voter; voters and learners are nodes of the cluster.
-    /// 6. A move is not empty, adds only nodes without a vote, removes only voters, and leaves a voter.
-    /// 7. A pinned leader has a vote.
+    /// 2. There are 1 to 1024 nodes, each stored under its own id, and all ids are below the next
+    ///    id to be assigned.
+    /// 3. No two nodes share a client or peer address, ignoring nodes that are gone.
+    /// 4. There is one group for each shard, plus the meta group.
+    /// 5. Every group has at least one voter, and all voters and learners are nodes of the cluster.
+    /// 6. A move is not empty, adds only non-voters, removes only voters, and leaves at least one
+    ///    voter.
+    /// 7. A pinned leader is a voter.
     /// 8. Settings are within their limits.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with the first broken invariant.
+    /// Returns [`Error::Invalid`] describing the first violated invariant.
     pub fn validate(&self) -> Result<()> {
         require(self.epoch.0 > 0, || "the epoch is 0".into())?;
         self.validate_nodes()?;

@@ -1,11 +1,14 @@
-//! The measured size and load of shards, and what follows from them: splits and new weights.
+//! Turns measurements of shard size and load into decisions to split shards or update their
+//! placement weights.
 //!
 //! ```text
 //!  reports of leaders ─▶ the last six samples ─┬─ all above the limit ───────▶ the shard is split
 //!                                              └─ all far from its weight ───▶ new weights are logged
 //! ```
 //!
-//! Placement reads only the logged weights. So noise and short bursts move nothing.
+//! Measurements are noisy and moving a replica is expensive, so placement never uses them directly.
+//! It reads only the weights recorded in the topology, which change only when six consecutive
+//! samples agree. Noise and short bursts therefore cause no moves.
 
 #[cfg(test)]
 mod tests;
@@ -20,53 +23,57 @@ use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
 use crate::topology::{Change, Topology};
 
-/// A shard with less than this part of a node's mean load is small enough to balance leaders.
+/// A shard whose load is below the mean node load divided by this number is small enough for leader
+/// balancing, and is not split for load.
 const PARTS_OF_A_NODE: u64 = 4;
 
-/// An amount of bytes, or of commands per second.
+/// A measurement of a shard, in bytes or in commands per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measure {
     pub total: u64,
-    /// The part in the heaviest range, which no split divides.
+    /// The portion of the total that falls in the heaviest slot range, which splitting cannot
+    /// reduce.
     pub peak: u64,
-    /// By how much chance may have changed the total.
+    /// The margin of sampling error in `total`.
     pub error: u64,
 }
 
 impl Measure {
-    /// Whether it is above a limit, and a split would help.
+    /// Returns whether the measurement exceeds `limit` and is spread out enough for a split to
+    /// help.
     fn exceeds(self, limit: u64) -> bool {
         self.total > limit.max(self.error) && self.total.saturating_sub(self.peak) > limit / 4
     }
 }
 
-/// What the leader of a shard has measured.
+/// The size and load of a shard, as measured by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// The ranges that the shard had. After a split, the figures are void.
+    /// The number of slot ranges that the shard had when it was measured. A later split invalidates
+    /// the measurement.
     pub width: u16,
     pub bytes: Option<Measure>,
     pub load: Option<Measure>,
 }
 
-/// The usage of shards at one time.
+/// One sample of the usage of all reporting shards.
 pub type Usages = BTreeMap<ShardId, Usage>;
 
-/// Above these amounts a shard is split; `None`: never.
+/// The thresholds above which a shard is split. `None` disables a threshold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SplitLimits {
     pub bytes: Option<u64>,
-    /// Commands per second.
+    /// Load threshold, in commands per second.
     pub load: Option<u64>,
 }
 
-/// The last samples, the oldest first.
+/// A sliding window of the most recent usage samples, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct UsageHistory(VecDeque<Usages>);
 
 type Series<T> = [T; UsageHistory::SAMPLES];
 
-/// A measure in the unit of weights.
+/// A measurement and its error, scaled to the units of placement weights.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Share {
     weight: u64,
@@ -74,7 +81,7 @@ struct Share {
 }
 
 impl UsageHistory {
-    /// A load lasts if this many samples in a row have it.
+    /// Number of consecutive samples in which a load must appear to count as sustained.
     pub const SAMPLES: usize = 6;
 
     pub fn add(&mut self, sample: Usages) {
@@ -84,7 +91,8 @@ impl UsageHistory {
         self.0.push_back(sample);
     }
 
-    /// The shards that are too large `now`, or were too busy in all samples.
+    /// Returns the shards that should be split, because they are too large in `now` or were too
+    /// busy in every recent sample.
     pub fn outgrown(
         &self,
         topology: &Topology,
@@ -107,7 +115,8 @@ impl UsageHistory {
         map.shards().filter(|&shard| is_large(shard) || is_busy(shard)).collect()
     }
 
-    /// New weights, if all samples of a shard are far above its weight, or all far below.
+    /// Returns a change that updates the placement weights if some shard's samples are all well
+    /// above, or all well below, its recorded weight.
     pub fn revision(&self, topology: &Topology, quantity: Quantity) -> Option<Change> {
         let map = topology.shards();
         let mut weights = Weights::recorded(topology, quantity);
@@ -130,7 +139,8 @@ impl UsageHistory {
         is_outdated.then(|| weights.change(map, quantity))
     }
 
-    /// The shards that are in all samples. They share the weight that the others leave.
+    /// Converts the samples to weights for the shards that appear in every sample. These shards
+    /// divide up the total weight not held by unmeasured shards.
     fn shares(
         &self,
         map: &ShardMap,
@@ -174,8 +184,8 @@ fn measure(usages: &Usages, map: &ShardMap, shard: ShardId, of: Quantity) -> Opt
     }
 }
 
-/// An amount that is spread over all slots, so that a nearly empty or idle cluster is balanced by
-/// slots.
+/// Returns a baseline amount that is spread evenly over all slots, so that a nearly empty or idle
+/// cluster is balanced by slot count.
 fn base(quantity: Quantity) -> f64 {
     match quantity {
         Quantity::Bytes => 1e6,

@@ -1,4 +1,4 @@
-//! Which measurements split shards and change weights.
+//! Tests which measurements cause shard splits and weight updates.
 
 use super::*;
 use crate::testing::active;

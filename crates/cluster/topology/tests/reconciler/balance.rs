@@ -1,4 +1,4 @@
-//! Nodes get even shares of the data and of the load.
+//! Tests that data and load end up evenly distributed across nodes.
 
 use aryavarth_topology::{
     Change, Measure, NodeId, NodeState, Quantity, ShardId, Step, Usage, UsageHistory, Zone,
@@ -9,7 +9,7 @@ use crate::world::{Fate, World};
 
 const NO_ZONE: u8 = 9;
 
-/// The most that a node holds or leads, divided by the mean.
+/// Returns the ratio of the busiest node's data or load to the mean.
 fn imbalance(world: &World, quantity: Quantity, amount: impl Fn(ShardId) -> u64) -> f64 {
     let topology = world.topology();
     let has = |node, shard| match quantity {
@@ -62,7 +62,8 @@ fn hosts_in_three_zones_have_even_shares() {
     world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
     for hosts in 3..=12 {
         world.join((hosts - 1) % 3);
-        // Each zone has all data, however few hosts it has.
+        // Data is balanced only when the zones have equally many hosts, because each zone holds a
+        // full copy.
         assert_even(&mut world, if hosts % 3 == 0 { &Quantity::ALL } else { &[Quantity::Load] });
     }
 }
@@ -147,7 +148,8 @@ fn the_preferred_zone_leads_while_it_can() {
     assert_even(&mut world, &Quantity::ALL);
 }
 
-/// As while shards wait for their splits. Other moves could be undone and repeated without end.
+/// Simulates large shards that are blocked, for example by pending splits. A move that does not
+/// improve the balance on its own could then be undone and redone forever.
 #[test]
 fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
     for small in [6, 10, 14, 18] {

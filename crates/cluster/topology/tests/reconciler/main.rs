@@ -1,5 +1,5 @@
-//! The reconciler against a model of a cluster that executes its steps or fails to, while nodes join,
-//! drain, pause and fail for good.
+//! Tests the reconciler against a model cluster in which steps can be lost or repeated, while nodes
+//! join, drain, pause and fail permanently.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use world::{Fate, World};
 
-/// What happens to a cluster.
+/// A randomly generated event in the life of the model cluster.
 #[derive(Clone, Debug)]
 enum Event {
     Join(u8),
@@ -24,9 +24,10 @@ enum Event {
     Elect(u8, u8),
     Factor(u8),
     Pin(u8, u8),
-    /// So many steps of the reconciler; whether each is carried out.
+    /// Runs one reconciler step per element, which says whether that step is executed, lost or
+    /// repeated.
     Steps(Vec<Fate>),
-    /// Time passes: copies arrive, memberships are committed.
+    /// Advances time, which lets copies complete and membership changes commit.
     Tick,
 }
 
@@ -73,7 +74,7 @@ fn happen(world: &mut World, event: &Event) {
     }
 }
 
-/// The world after these events, once all is quiet: as it is wanted.
+/// Applies `events`, lets the cluster converge, and asserts that it reaches the desired placement.
 fn lives_through(mut world: World, events: &[Event]) -> World {
     events.iter().for_each(|event| happen(&mut world, event));
     world.resume_all();
@@ -85,8 +86,8 @@ fn lives_through(mut world: World, events: &[Event]) -> World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// Wherever it is cut off and whatever happens meanwhile: every step keeps the rules (the world
-    /// checks each), and when all is quiet the cluster comes to what is wanted.
+    /// Despite arbitrary interruptions and concurrent events, every reconciler step obeys the
+    /// model's safety rules, and the cluster converges once the events stop.
     #[test]
     fn any_cluster_comes_to_what_is_wanted(
         shards in 1..7_u16,
@@ -96,7 +97,7 @@ proptest! {
         lives_through(World::new(shards, factor), &events);
     }
 
-    /// The same of a cluster that grows.
+    /// A cluster that adds shards by splitting converges safely after any sequence of events.
     #[test]
     fn any_cluster_that_grows_comes_to_what_is_wanted(
         most in 1..9_u16,
@@ -106,7 +107,8 @@ proptest! {
         lives_through(World::growing(most, factor), &events).assert_grown();
     }
 
-    /// The same of a cluster that begins with all its copies, and so has some to lose.
+    /// A cluster that starts fully replicated, and so has replicas to lose, converges safely after
+    /// any sequence of events.
     #[test]
     fn any_complete_cluster_comes_to_what_is_wanted(
         nodes in 3..7_u8,
@@ -119,7 +121,8 @@ proptest! {
         lives_through(world, &events);
     }
 
-    /// Undisturbed, hardly more is copied than placement says, and a move takes two entries of the log.
+    /// Without interference, the reconciler copies little more than the placement requires, and
+    /// each move takes two log entries.
     #[test]
     #[ignore = "long; `.ci/run full` runs it"]
     fn no_step_is_wasted(
@@ -143,17 +146,18 @@ proptest! {
         world.assert_as_wanted();
         let count = |is: fn(&Step) -> bool| steps.iter().filter(|step| is(step)).count();
         let moves = count(|step| matches!(step, Step::Log(Change::BeginMove { .. })));
-        // A few more now and then: the wanted placement is computed again as moves finish.
+        // Allow a few extra copies, because the desired placement is recomputed as moves finish.
         let copied = count(|step| matches!(step, Step::AddLearner { .. }));
         prop_assert!(copied <= copies + 1 + copies / 4, "{copied} copies for {copies}");
         prop_assert!(moves <= copied + groups, "{moves} moves for {copied} copies");
         prop_assert_eq!(count(|step| matches!(step, Step::Log(Change::FinishMove { .. }))), moves);
         prop_assert_eq!(count(|step| matches!(step, Step::RemoveLearner { .. })), 0);
         prop_assert_eq!(count(|step| matches!(step, Step::Log(Change::AbortMove { .. }))), 0);
-        // One change of membership for a move, two where the only voter is replaced.
+        // A move needs one membership change, or two if it replaces the only voter.
         let changes = count(|step| matches!(step, Step::ChangeVoters { .. }));
         prop_assert!(changes <= 2 * moves, "{changes} changes of voters for {moves} moves");
-        // Each leader hands over when it leaves, and once or twice for the balance.
+        // Leadership is transferred when a leader is moved away, plus up to twice per group for
+        // balancing.
         let transfers = count(|step| matches!(step, Step::TransferLeader { .. }));
         let bound = moves + 2 * (usize::from(shards) + 1);
         prop_assert!(transfers <= bound, "{transfers} transfers");

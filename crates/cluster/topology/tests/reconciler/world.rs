@@ -1,7 +1,8 @@
-//! A model of a cluster: nodes that are up, paused or dead, groups that elect and copy, and a log of
-//! changes.
+//! A model cluster with nodes that can be up, paused or dead, Raft groups that elect leaders and
+//! copy data, and a topology log.
 //!
-//! It executes each step like a real cluster, and panics if a step breaks a rule.
+//! The model executes each reconciler step as a real cluster would, and panics if a step violates a
+//! safety rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +13,16 @@ use aryavarth_topology::{
 };
 
 const LIMITS: Limits = Limits { copies_per_node: 2 };
-/// Ticks until a copy has arrived.
+/// Number of ticks that it takes to copy a replica.
 const COPYING: u8 = 3;
 
-/// Whether a step is executed.
+/// Whether a reconciler step is executed once, lost or repeated.
 #[derive(Clone, Copy, Debug)]
 pub enum Fate {
     Done,
-    /// The caller fails before the step.
+    /// The coordinator crashes before executing the step.
     Lost,
-    /// The caller fails after the step, and another one repeats it.
+    /// The coordinator crashes after executing the step, and its successor repeats it.
     DoneTwice,
 }
 
@@ -35,12 +36,12 @@ enum Life {
 #[derive(Clone, Debug)]
 struct Group {
     voters: NodeSet,
-    /// A change of the voters that is not committed yet.
+    /// The new voter set of a membership change that has not committed yet.
     pending: Option<NodeSet>,
     learners: NodeSet,
-    /// Learners that have never caught up.
+    /// Learners that are still receiving their initial copy.
     copying: NodeSet,
-    /// By member: ticks until it has caught up.
+    /// For each lagging member, the number of ticks until it catches up.
     behind: BTreeMap<NodeId, u8>,
     leader: Option<NodeId>,
     /// Shards that were split off this one.
@@ -51,7 +52,7 @@ pub struct World {
     topology: Topology,
     lives: BTreeMap<NodeId, Life>,
     groups: BTreeMap<ShardId, Group>,
-    /// Shards that the reconciler must leave alone.
+    /// Shards whose reports are hidden from the reconciler, so that it leaves them alone.
     pub unreported: BTreeSet<ShardId>,
 }
 
@@ -70,7 +71,8 @@ impl World {
         World::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), factor)
     }
 
-    /// A growing cluster: it begins with one shard and gets more as nodes join, up to a maximum.
+    /// Creates a cluster that starts with one shard and splits it as nodes join, up to `most`
+    /// shards.
     pub fn growing(most: u16, factor: u8) -> World {
         World::found(Sharding::Growing(ShardCount::new(most).unwrap()), factor)
     }
@@ -112,14 +114,15 @@ impl World {
     }
 
     fn pick_group(&self, which: u8) -> ShardId {
-        // Of those that the topology has: a group that was just split off may not be noted yet.
+        // Choose among the groups in the topology, because a newly split group may not be recorded
+        // there yet.
         let groups: Vec<_> = self.topology.groups().map(|(shard, _)| shard).collect();
         groups[usize::from(which) % groups.len()]
     }
 
-    // --- what happens ---
+    // --- events ---
 
-    /// A node joins, in one of three zones or in none.
+    /// Adds a node in one of three zones, or in no zone if `zone` is greater than 2.
     pub fn join(&mut self, zone: u8) {
         if self.lives.len() >= 12 {
             return;
@@ -141,7 +144,7 @@ impl World {
 
     pub fn force_drain(&mut self, which: u8) {
         let node = self.pick(which);
-        // Refused if the node is gone.
+        // The forced drain is rejected if the node is gone.
         if self.topology.apply(&Change::ForceDrain { node }).is_ok() {
             self.log(&Change::note_leaving(node));
         }
@@ -154,7 +157,7 @@ impl World {
         self.log(&Change::PinLeader { shard, leader });
     }
 
-    /// A node dies for good, unless that takes a group's majority with it.
+    /// Kills a node permanently, unless that would cost some group its quorum.
     pub fn die(&mut self, which: u8) {
         let node = self.pick(which);
         let before = self.lives.insert(node, Life::Dead);
@@ -191,7 +194,7 @@ impl World {
         (0..count).for_each(|which| self.resume(which));
     }
 
-    /// A group elects another leader, as it may at any time.
+    /// Makes a group elect a different leader, as a real group may at any time.
     pub fn elect(&mut self, group: u8, which: u8) {
         let index = self.pick_group(group);
         let able: Vec<_> = self.groups[&index].voters.iter().copied().collect();
@@ -206,7 +209,8 @@ impl World {
         self.topology.apply(change).unwrap();
     }
 
-    /// Time passes.
+    /// Advances time by one tick, which commits pending membership changes and lets lagging
+    /// replicas catch up.
     pub fn tick(&mut self) {
         for index in self.shards() {
             if self.groups[&index].leader.is_none() {
@@ -240,7 +244,7 @@ impl World {
 
     // --- the reconciler's work ---
 
-    /// One step; what it was.
+    /// Asks the reconciler for one step, executes it according to `fate`, and returns it.
     pub fn step(&mut self, fate: Fate) -> Option<Step> {
         let mut observed = self.observed();
         observed.shards.retain(|shard, _| !self.unreported.contains(shard));
@@ -259,7 +263,8 @@ impl World {
         Some(step)
     }
 
-    /// Steps and time, until nothing is left to do; all the steps.
+    /// Executes steps and advances time until the reconciler has nothing left to do. Returns all
+    /// steps taken.
     pub fn converge(&mut self) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut quiet = 0;
@@ -285,7 +290,8 @@ impl World {
         steps
     }
 
-    /// Takes the steps that nodes go through as they come and die.
+    /// Executes only the pending node state changes, such as activating new nodes and marking dead
+    /// ones as gone.
     pub fn greet(&mut self) {
         loop {
             match next_step(&self.topology, &self.observed(), LIMITS) {
@@ -350,14 +356,16 @@ impl World {
             assert!(group.learners.contains(node) && !group.behind.contains_key(node));
         }
         assert_ne!(*voters, group.voters);
-        // Two voters only on the way from one to another.
+        // An even number of voters is allowed only temporarily, while a group's sole voter is being
+        // replaced.
         let replaces_the_only_one = group.voters.len() == 1 && voters.is_superset(&group.voters);
         assert!(voters.len() % 2 == 1 || replaces_the_only_one, "{voters:?}");
         group.learners.retain(|node| !voters.contains(node));
         group.pending = Some(voters.clone());
     }
 
-    /// The group, of which nothing may be changed while a change is on its way.
+    /// Returns a group for modification, asserting that it has a leader and no pending membership
+    /// change.
     fn stable_group(&mut self, shard: ShardId) -> &mut Group {
         let group = self.group(shard);
         assert!(
@@ -412,7 +420,7 @@ impl World {
                         || group.learners.contains(node)
                         || group.pending.as_ref().is_some_and(|voters| voters.contains(node))
                 };
-                // A group without a leader was not seen, and has no say in the topology's list.
+                // Ignore leaderless groups, because the reconciler could not observe their members.
                 let mut seen = self.groups.values().filter(|group| group.leader.is_some());
                 assert!(!seen.any(lists), "{node} is removed while a group lists it");
             }
@@ -421,14 +429,15 @@ impl World {
         }
     }
 
-    /// Every group that had a majority alive has one.
+    /// Asserts that every group still has a majority of its voters alive.
     fn check(&self) {
         for (shard, group) in &self.groups {
             assert!(self.is_alive(group), "shard {shard} has lost its majority: {group:?}");
         }
     }
 
-    /// A group drops no sound copy while it has fewer than it should, except by force.
+    /// Asserts that a group does not drop a healthy replica if that leaves it under-replicated,
+    /// unless the drain is forced.
     fn check_sound_copies(&self, shard: ShardId, voters: &NodeSet) {
         let dropped = &self.groups[&shard].voters - voters;
         if !dropped.is_disjoint(&self.topology.forced_drains()) {
@@ -448,7 +457,7 @@ impl World {
         }
     }
 
-    /// No node receives more copies at once than it may.
+    /// Asserts that no node exceeds the limit on concurrent incoming copies.
     fn check_copies(&self) {
         for node in self.lives.keys() {
             let copying = self.groups.values().filter(|group| group.copying.contains(node)).count();
@@ -456,7 +465,8 @@ impl World {
         }
     }
 
-    /// There is a shard for each node, as each has a host of its own, if there may be, once there are nodes for all copies.
+    /// Asserts that there is at least one shard per node, up to the maximum, once there are enough
+    /// nodes for the replication factor. Every node in the model has its own host.
     pub fn assert_grown(&self) {
         let active = self.topology.nodes_in(NodeState::Active).len();
         let copies = usize::from(self.topology.replication_factor().get());
@@ -481,7 +491,7 @@ impl World {
         for node in self.topology.nodes() {
             let holds = self.topology.groups_of(node.id).next().is_some();
             match node.state {
-                // A dead node without replicas may stay in the list.
+                // A dead node may remain listed as active if it holds no replicas.
                 NodeState::Active => assert!(self.lives[&node.id] == Life::Up || !holds),
                 NodeState::Joining => panic!("{node:?} was not welcomed"),
                 NodeState::Draining => {
@@ -498,7 +508,7 @@ impl World {
         }
     }
 
-    /// By how much the numbers of shards that nodes lead differ.
+    /// Returns the difference between the most and the fewest shards led by any node.
     pub fn leaders_spread(&self) -> usize {
         let shards = || self.groups.iter().filter(|(shard, _)| **shard != META_GROUP);
         let led = |node| shards().filter(|(_, group)| group.leader == Some(node)).count();
@@ -533,14 +543,14 @@ impl World {
         voters.iter().filter(|node| self.is_up(**node)).count() * 2 > voters.len()
     }
 
-    /// Whether the group can still come to a decision, if all that are paused resume.
+    /// Returns whether the group would have a quorum if all paused nodes resumed.
     fn is_alive(&self, group: &Group) -> bool {
         [Some(&group.voters), group.pending.as_ref()].into_iter().flatten().all(|voters| {
             voters.iter().filter(|node| self.lives[node] != Life::Dead).count() * 2 > voters.len()
         })
     }
 
-    /// Groups whose leader has failed elect another one, if they can.
+    /// Elects a new leader in every group that has lost its leader and still has a quorum.
     fn elect_all(&mut self) {
         for index in self.shards() {
             let group = &self.groups[&index];
@@ -548,7 +558,7 @@ impl World {
             let decides = sets.into_iter().flatten().all(|voters| self.majority_up(voters));
             let able = |node: &NodeId| decides && self.is_up(*node) && group.voters.contains(node);
             let leader = group.leader.filter(able).or_else(|| {
-                // Up-to-date voters come first; a live majority always has one.
+                // Prefer an up-to-date voter. A live majority always contains one.
                 let mut voters: Vec<_> = group.voters.iter().copied().filter(able).collect();
                 voters.sort_by_key(|node| group.behind.contains_key(node));
                 voters.first().copied()

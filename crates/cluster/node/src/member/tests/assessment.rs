@@ -1,4 +1,4 @@
-//! The state of the cluster in `CLUSTER STATUS`, computed from heartbeats.
+//! Tests for the cluster health that `CLUSTER STATUS` computes from heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -151,7 +151,7 @@ fn a_wiped_node_is_to_be_removed_only_while_the_others_have_all_data() {
     let advice = |seen: &Reports| format!("{:?}", seen.summary().problems);
     let mut seen = three();
     seen.silent.insert(NodeId(3), Duration::from_secs(12));
-    // The more informative of two findings counts.
+    // When two observers report different causes, the more informative one is used.
     seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, Cause::NoAnswer);
     seen.heartbeats.get_mut(&NodeId(2)).unwrap().probes.insert(3, Cause::NoCluster);
     assert!(advice(&seen).contains("run `aryavarth cluster remove 3 --lost`"), "{}", advice(&seen));

@@ -1,4 +1,4 @@
-//! Simulated nodes report why another node is unreachable, and which certificates expire.
+//! Tests that nodes report why another node is unreachable and which certificates are expiring.
 
 use super::harness::Place;
 use super::lives::three;
@@ -52,7 +52,7 @@ fn a_certificate_is_a_notice_before_its_expiry_and_a_risk_afterwards() {
     let places = three(&world);
     let certificates = &places[2].running().host.certificates;
     for (has_expired, state) in [(false, Condition::Ok), (true, Condition::AtRisk)] {
-        // A peer may report any time.
+        // Use an extreme value, because a peer can report an arbitrary expiry time.
         let expires = u64::MAX;
         let file = CertificateFile::Peer;
         *certificates.lock() = vec![ExpiringCertificate { file, expires, has_expired }];

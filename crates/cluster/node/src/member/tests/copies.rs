@@ -1,4 +1,5 @@
-//! Copies of directories never displace their originals, while nodes that really move are accepted.
+//! Tests that a copied data directory never displaces its original, while a node that has really
+//! moved is accepted.
 
 use std::net::SocketAddr;
 
@@ -48,7 +49,7 @@ fn assert_serving(places: &[Place]) {
     places.iter().for_each(|place| assert_eq!(place.running().ended(), None));
 }
 
-/// Adds a new node as the last one, and removes the node at `index`.
+/// Appends a new node to the cluster and removes the node at `index`.
 fn replace(places: &mut Vec<Place>, index: usize) {
     let world = places[0].world;
     let mut successor = Place::new(world);
@@ -85,7 +86,7 @@ fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
             places[2].kill();
         }
         world.sleep(8);
-        // A copied `join` setting is no evidence either.
+        // A copied `join` setting does not prove that the copy is the real node either.
         for start in [Start::Resume, listed(&places)] {
             assert_eq!(copy.boot(start).unwrap(), Boot::Waits);
         }
@@ -170,7 +171,8 @@ fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
     world.sleep(2);
     places[2] = image;
     let start = listed(&places);
-    // Only the members' own setting counts, so they restart with it, one after the other.
+    // Only the members' own `join` setting is trusted, so restart them one at a time with the new
+    // list.
     for place in &mut places[..2] {
         place.stop();
         assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
@@ -199,7 +201,7 @@ fn all_nodes_restart_at_new_addresses() {
         world.sleep(10);
         boot_all(&mut places[2..], &start);
         assert_serving(&places);
-        // The move is over, so a further address needs evidence again.
+        // The move is complete, so any further address change has to be confirmed again.
         places[2].kill();
         world.sleep(5);
         assert_eq!(places[2].copy().boot(start).unwrap(), Boot::Waits);
@@ -245,7 +247,7 @@ fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     let _entered = world.enter();
     let mut places = production(&world);
     places.iter_mut().for_each(Place::kill);
-    // The topology of these two keeps the address of the third original.
+    // The topology of these two copies still contains the address of the third original node.
     let mut copies: Vec<Place> = places[..2].iter().map(Place::copy).collect();
     let start = listed(&copies);
     boot_all(&mut copies, &start);
@@ -277,7 +279,7 @@ fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
     boot_all(&mut places, &Start::Resume);
     world.sleep(10);
     assert_serving(&places);
-    // Nor does it once the cluster has forgotten the original of the copy.
+    // The original cluster also keeps running after it has removed the node that was copied.
     replace(&mut places, 0);
     world.sleep(10);
     assert_serving(&places);

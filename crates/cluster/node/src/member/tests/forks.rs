@@ -1,4 +1,5 @@
-//! Snapshots of directories become a new cluster that is independent of the original.
+//! Tests that snapshots of data directories can be forked into a new cluster that is independent of
+//! the original.
 
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_topology::{ReplicationFactor, ShardId, Sharding};
@@ -21,7 +22,7 @@ fn boot_all(places: &mut [Place]) {
     }
 }
 
-/// The keys of the tests. They are spread over all shards.
+/// Returns the test keys, which are spread over all shards.
 fn keys() -> impl Iterator<Item = String> {
     (0..12).map(|number| format!("key-{number}"))
 }
@@ -56,7 +57,7 @@ fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_da
     let _entered = world.enter();
     let mut places = three(&world);
     let mut snapshots = staggered_snapshots(&mut places);
-    // One of them has been started by mistake.
+    // One of the snapshots is started by mistake before the fork.
     snapshots[0].boot(Start::Resume).unwrap_err();
     let forked = fork_all(&snapshots).unwrap();
     assert_eq!(forked.origin, places[0].running().topology().cluster());
@@ -140,7 +141,8 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
     write_keys(&places, "before");
     let mut snapshots = vec![places[0].copy()];
     for host in 2..=5 {
-        // The number of shards follows the number of hosts.
+        // Use a separate IP address for each node, because the shard count grows with the number of
+        // hosts.
         let mut added = Place::new(&world);
         added.peer.set_ip([127, 0, 0, host].into());
         added.join(&places[0]);
@@ -169,7 +171,7 @@ fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_b
     places[0].start(found()).unwrap();
     let (first, second) = places.split_at_mut(1);
     second[0].join(&first[0]);
-    // Two nodes hold each shard once.
+    // In a cluster of two nodes, each shard has only one replica.
     await_stable(&all(&places), 1, 1);
     let mut other = Place::new(&world);
     other.start(found()).unwrap();
@@ -203,7 +205,8 @@ fn an_interrupted_fork_is_completed_by_repeating_it() {
     let complete = copies();
     fork_all(&complete).unwrap();
     for (victim, calls) in complete.iter().map(|place| place.disk.calls()).enumerate() {
-        // The last calls rewrite the directory. The others only open its store.
+        // Crash only during the final disk calls, which rewrite the directory. The earlier calls
+        // just open its store.
         for call in (calls.saturating_sub(60)..calls).step_by(7) {
             let mut interrupted = copies();
             interrupted[victim].disk.crash_at(call);

@@ -1,4 +1,4 @@
-//! An interrupted founding of a cluster is completed at the next start.
+//! Tests that an interrupted cluster bootstrap is completed at the next startup.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::member::Member;
 use crate::member::founding::FIRST;
 use crate::{Host, Start};
 
-/// The last step that was done.
+/// The last bootstrap step that completed before the crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Interrupted {
     IdentityFileWritten,
@@ -28,7 +28,7 @@ enum Interrupted {
 
 const CLUSTER: ClusterId = ClusterId(0xF00D);
 
-/// Founds a cluster up to this step, and crashes.
+/// Bootstraps a cluster up to the step `until` and then crashes the node.
 fn begin(place: &Place, until: Interrupted) {
     let shards = ShardCount::new(SHARDS).unwrap();
     let groups = ShardMap::from(shards).groups();
@@ -118,7 +118,7 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
         standalone.set("old", "1").unwrap();
         standalone.close().unwrap();
         begin(&place, until);
-        // With and without the request to found a cluster.
+        // The bootstrap must resume whether or not it is requested again at startup.
         let start = match number % 3 {
             0 => Start::Resume,
             1 => found(),

@@ -1,4 +1,4 @@
-//! A cluster grows when nodes join, and shrinks when operators remove them.
+//! Tests that a cluster grows when nodes join and shrinks when operators remove them.
 
 use std::time::Duration;
 
@@ -66,14 +66,15 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
         NodeState::Draining,
         "no operator wanted it removed"
     );
-    // The same request again changes nothing.
+    // Repeating the drain request has no effect.
     let epoch = first.running().topology().epoch();
     first.running().request(AdminRequest::Drain(drained.0)).unwrap();
     assert_eq!(first.running().topology().epoch(), epoch);
-    // After a crash it is the same node, not one that has lost its log.
+    // After a crash, the drained node restarts normally and is not mistaken for one that has lost
+    // its log.
     second.kill();
     second.start(Start::Resume).unwrap();
-    // A removed node is notified, and stops.
+    // A removed node is notified and shuts down.
     third.running().request(AdminRequest::Remove(drained.0)).unwrap();
     world.eventually("it is removed", || {
         first.running().topology().node(drained).is_none().then_some(())
@@ -100,7 +101,7 @@ fn a_lost_node_is_replaced() {
     write(&places.iter().collect::<Vec<_>>(), "k", "v");
     let mut dead = places.remove(0);
     let id = dead.id();
-    // It stops gracefully, and does not return in time.
+    // The node shuts down gracefully but does not return before it is declared lost.
     dead.stop();
     let rest: Vec<&Place> = places.iter().collect();
     world.eventually("it is removed", || {
@@ -108,13 +109,13 @@ fn a_lost_node_is_replaced() {
     });
     await_stable(&rest, 3, 3);
     replicated(&rest, "k", "v");
-    // It returns too late.
+    // The node returns after it has already been removed.
     dead.start(Start::Resume).unwrap();
     let why = world.eventually("it is notified", || dead.running().ended());
     assert!(why.contains("join again"), "{why}");
 }
 
-/// With three nodes no other node can take its place, so it is welcome even after hours.
+/// In a cluster of three, no other node can replace a lost one, so it may return even after hours.
 #[test]
 fn a_removed_node_without_a_replacement_may_return() {
     let world = World::new();
@@ -156,7 +157,7 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     }
     let all: Vec<&Place> = places.iter().collect();
     await_stable(&all, 3, 3);
-    // Either of them can be drained, but not both.
+    // Either of these two nodes can be drained, but not both.
     let one = all[2].id().0;
     let other = all[3].id().0;
     let first = all[0].running().node.send_admin_request(AdminRequest::Drain(one));
@@ -170,7 +171,7 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     assert!(refused.contains("each shard would have 1 copy instead of 3"), "{refused}");
     let state = |node| all[0].running().topology().node(NodeId(node)).unwrap().state;
     assert_eq!(state(kept), NodeState::Active);
-    // FORCE drains it all the same.
+    // With FORCE, the second node is drained anyway.
     all[1].running().request(AdminRequest::DrainForced(kept)).unwrap();
     world.eventually("both are empty", || {
         let topology = all[0].running().topology();
@@ -204,7 +205,7 @@ fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
     await_stable(&all, 3, 3);
 }
 
-/// The shards with data.
+/// Returns all data shards, excluding the meta group.
 fn shards(place: &Place) -> Vec<ShardId> {
     let topology = place.running().topology();
     topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP).collect()

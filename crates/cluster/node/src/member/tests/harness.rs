@@ -1,4 +1,4 @@
-//! Nodes for tests.
+//! A harness for running simulated cluster nodes in tests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::{
 pub const SHARDS: u16 = 3;
 pub const DIRECTORY: &str = "/node";
 
-/// A server without clients.
+/// A stand-in for the server that has no clients.
 pub struct FakeHost {
     pub lost_after: Option<Duration>,
     pub ended: Mutex<Option<String>>,
@@ -95,7 +95,7 @@ impl Host for FakeHost {
     fn note_sync(&self, _took: Duration, _outcome: &aryavarth::Result<()>) {}
 }
 
-/// A node's directory and settings, and the node while it runs.
+/// A test node's disk and settings, plus its process while it is running.
 pub struct Place<'w> {
     pub world: &'w World,
     pub disk: SimDisk,
@@ -114,14 +114,14 @@ pub struct Running<'w> {
     pub host: Arc<FakeHost>,
 }
 
-/// How far [`Place::boot`] has come.
+/// Whether a node started by [`Place::boot`] is running or was still waiting for other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Boot {
     Runs,
     Waits,
 }
 
-/// Returns the start of a node whose `join` setting lists these places.
+/// Returns the startup mode for a node whose `join` setting lists the given nodes.
 pub fn listed(places: &[Place]) -> Start {
     Start::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
 }
@@ -143,7 +143,8 @@ impl<'w> Place<'w> {
         }
     }
 
-    /// Returns a place at other addresses whose disk is a snapshot of this one.
+    /// Returns a new test node with different addresses whose disk is a snapshot of this node's
+    /// disk.
     pub fn copy(&self) -> Place<'w> {
         let copy = Place::new(self.world);
         for (path, _) in self.disk.files() {
@@ -152,7 +153,7 @@ impl<'w> Place<'w> {
         copy
     }
 
-    /// Gives the stopped node other addresses.
+    /// Assigns new addresses to the stopped node.
     pub fn relocate(&mut self) {
         self.peer = self.world.new_address();
         self.client = self.world.new_address();
@@ -203,7 +204,7 @@ impl<'w> Place<'w> {
         self.start_on(self.open_store(), start)
     }
 
-    /// As `start`, with an open store.
+    /// Starts the node on a store that is already open.
     pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running<'w>, NodeError> {
         let shards = Arc::<LocalShards>::default();
         let host = Arc::new(FakeHost {
@@ -317,8 +318,8 @@ pub fn write(places: &[&Place], key: &str, value: &str) {
     });
 }
 
-/// Waits until the cluster is stable: no replica moves, each group has a leader and this number of
-/// voters, and leaderships are balanced.
+/// Waits until the cluster is stable, meaning that no replica is moving, every group has a leader
+/// and the expected number of voters, and leadership is balanced.
 pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
     places[0].world.eventually("the cluster comes to rest", || {
         let topology = places[0].running().topology();
@@ -350,7 +351,7 @@ pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
     });
 }
 
-/// Waits until all replicas of its shard have a key.
+/// Waits until `key` has `value` on all replicas of its shard.
 pub fn replicated(places: &[&Place], key: &str, value: &str) {
     places[0].world.eventually("a key is on all replicas", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());

@@ -1,4 +1,4 @@
-//! A cluster with many shards and no clients.
+//! Tests for a cluster with many shards and no clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::Start;
 use crate::reserved::group_of;
 use crate::status::Condition;
 
-/// Enough for a pause that is longer than the heartbeat interval.
+/// Enough shards that the pause between scans of idle groups exceeds the heartbeat interval.
 const SHARDS: u16 = 27;
 
 #[test]
@@ -71,7 +71,7 @@ fn wait(places: &[Place], seconds: u64) {
     places[0].running().run(tokio::time::sleep(Duration::from_secs(seconds)));
 }
 
-/// Writes a key that expires after so many seconds. Returns its deadline.
+/// Writes a key that expires after `seconds` seconds and returns its deadline.
 fn write_expiring(places: &[Place], key: &str, seconds: u64) -> UnixMillis {
     let leader = leader_of(places, key);
     let deadline = UnixMillis(leader.store.now().0 + seconds * 1000);
@@ -83,7 +83,7 @@ fn write_expiring(places: &[Place], key: &str, seconds: u64) -> UnixMillis {
     deadline
 }
 
-/// Three nodes whose shards each have a key that expires in an hour.
+/// Starts three nodes and gives each shard a key that expires in an hour.
 fn three_with_deadlines(world: &World) -> Vec<Place<'_>> {
     let places = three(world);
     for key in KEYS {
@@ -96,7 +96,7 @@ fn three_with_deadlines(world: &World) -> Vec<Place<'_>> {
     places
 }
 
-/// The entries that the shard of each key gets during `work`.
+/// Returns how many log entries the shard of each test key gains while `work` runs.
 fn entries_during(places: &[Place], work: impl FnOnce()) -> [u64; 3] {
     let last = |key| {
         let group = leader_of(places, key).shards.of(shard_of(places, key)).group().unwrap();
@@ -114,9 +114,10 @@ fn mark_of(places: &[Place], key: &str) -> UnixMillis {
 /// Counters of the periodic work whose cost is proportional to the number of shards, summed over all nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Work {
-    /// Changes after which the leader of the meta group assesses and places all shards again.
+    /// Number of changes that make the meta group's leader reassess and re-place all shards.
     revisions: u64,
-    /// The sum of the numbers of the heartbeats that last carried reports. It grows whenever they are sent.
+    /// The sum of the sequence numbers of the heartbeats that last carried group reports. It grows
+    /// whenever reports are sent.
     last_reports: u64,
     mark_reads: u64,
 }

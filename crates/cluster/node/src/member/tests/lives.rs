@@ -1,4 +1,4 @@
-//! Nodes stop, crash and restart.
+//! Tests in which nodes stop, crash and restart.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -77,7 +77,7 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_repairs_it() {
     let _entered = world.enter();
     let mut places = three(&world);
     let topology = places[2].running().topology();
-    // The log entry is no longer needed.
+    // Purge the log first, so that the entry containing the record is no longer needed.
     purge(places[2].running(), META_GROUP);
     places[2].stop();
     let store = rot(&places[2], TOPOLOGY);
@@ -197,7 +197,7 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
         receiver::receive_heartbeat(&member.heartbeat, node, heartbeat)
     };
     receive(7, 1, 100);
-    // Process 7 may still run: process 8 is not accepted yet.
+    // Process 8 is not accepted yet, because process 7 may still be running.
     receive(8, 1, 200);
     assert_eq!(member.rollback.progress_of(node).synced, 200);
     let mut number = 0;
@@ -286,7 +286,7 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     let mut places = three(&world);
     places[2].kill();
     let two = [&places[0], &places[1]];
-    // More than the log keeps for slow followers.
+    // Write more entries than the log retains for slow followers.
     for number in 0..400 {
         write(&two, "{same}", &number.to_string());
     }

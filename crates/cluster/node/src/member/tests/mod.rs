@@ -1,4 +1,5 @@
-//! Nodes in one process: simulated time, disks and network, and no clients.
+//! Tests that run several nodes in one process, with simulated time, disks and network but without
+//! clients.
 
 mod assessment;
 mod causes;

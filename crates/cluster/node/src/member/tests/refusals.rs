@@ -1,4 +1,4 @@
-//! Nodes and directories that are refused, with the cause.
+//! Tests that invalid nodes and directories are rejected with an explanation.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ fn an_incomplete_directory_is_refused() {
     place.start(found()).unwrap();
     place.kill();
 
-    // An identity file without its store.
+    // An identity file without its store is rejected.
     let mut wiped = Place::new(&world);
     let path = Path::new(DIRECTORY).join(FILE);
     wiped.disk.put_file(&path, &place.disk.contents(&path));
@@ -55,7 +55,7 @@ fn an_incomplete_directory_is_refused() {
         Err(NodeError::LostStore { node, .. }) => assert_eq!(node.0, 1),
         other => panic!("{:?}", other.map(|_| ())),
     }
-    // A store without its identity file.
+    // A store without its identity file is rejected.
     place.disk.delete(&path);
     for start in [Start::Resume, found(), Start::Join { member: "127.0.0.1:1".into() }] {
         let why = refused(&mut place, start);

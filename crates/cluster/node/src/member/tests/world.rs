@@ -1,4 +1,5 @@
-//! The simulated time and network of a test. Time passes only while the test waits.
+//! The simulated clock and network for cluster tests. Simulated time advances only while the test
+//! is waiting.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -18,11 +19,12 @@ use tokio::runtime::{Builder, EnterGuard, Runtime};
 use crate::simulation::{Simulated, Watcher};
 
 const TICK: Duration = Duration::from_millis(10);
-/// How long anything may take before a test fails.
+/// Maximum simulated time that a test waits for an operation or condition before it fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PACE: Pace = Pace { sync: 2..=2, work: 0..=1 };
 
-/// Delivers each message after a millisecond, and leaves stores as they are.
+/// A fault-free environment that delivers every message after one millisecond and does not
+/// intercept store operations.
 #[derive(Debug)]
 struct Faultless;
 
@@ -42,10 +44,11 @@ impl Watcher for Faultless {
 
 pub struct World {
     runtime: Runtime,
-    /// The host of the test itself. The clocks of all other hosts agree with it.
+    /// The simulated host on which the test code runs. The clocks of all other hosts are
+    /// synchronized with it.
     host: Host,
     pub simulated: Simulated,
-    /// Their clocks advance with the time.
+    /// The simulated disks, whose clocks a background task advances in step with simulated time.
     disks: Arc<Mutex<Vec<SimDisk>>>,
     last_port: Cell<u16>,
 }
@@ -69,7 +72,8 @@ impl World {
         World { runtime, host, simulated, disks, last_port: Cell::new(7_000) }
     }
 
-    /// Gives the simulated time to the calls that the test itself makes to nodes.
+    /// Enters the simulation, so that direct calls from the test to a node use simulated time until
+    /// the guards are dropped.
     pub fn enter(&self) -> (EnterGuard<'_>, Entered) {
         (self.runtime.enter(), self.host.make_current())
     }
@@ -82,7 +86,7 @@ impl World {
         self.adopt_disk(SimDisk::with_seed(self.host.random()))
     }
 
-    /// Makes the clock of a disk advance with the time of this world.
+    /// Registers a disk with the simulation, so that its clock advances with simulated time.
     pub fn adopt_disk(&self, disk: SimDisk) -> SimDisk {
         let mut disks = self.disks.lock();
         disk.set_wall_clock(disks[0].wall_clock());
@@ -90,32 +94,34 @@ impl World {
         disk
     }
 
-    /// An unused address. All are on one host.
+    /// Returns a loopback address with a port that has not been used yet.
     pub fn new_address(&self) -> SocketAddr {
         self.last_port.set(self.last_port.get() + 1);
         SocketAddr::from(([127, 0, 0, 1], self.last_port.get()))
     }
 
-    /// Lets time pass until `work` is done. Tasks that it starts belong to `host`.
+    /// Runs the simulation until `work` completes. Any tasks that it spawns belong to `host`.
     pub fn run<T>(&self, host: &Host, work: impl Future<Output = T>) -> T {
         let done = host.enter(|| self.runtime.block_on(tokio::time::timeout(TIMEOUT, work)));
         done.expect("the work ends")
     }
 
-    /// Ends all tasks of the host that listens at `peer`.
+    /// Simulates a crash of `host` by closing its listener at `peer` and cancelling all its tasks.
     pub fn kill(&self, host: &Host, peer: SocketAddr) {
         self.simulated.network.close(&peer.to_string());
         host.kill();
-        // The tasks are dropped when their turn comes.
+        // Run for one more tick, because a cancelled task is not dropped until it is next
+        // scheduled.
         self.runtime.block_on(tokio::time::sleep(TICK));
     }
 
-    /// Lets this many seconds pass.
+    /// Runs the simulation for the given number of simulated seconds.
     pub fn sleep(&self, seconds: u64) {
         self.runtime.block_on(tokio::time::sleep(Duration::from_secs(seconds)));
     }
 
-    /// Lets time pass until `found` returns a value.
+    /// Runs the simulation until `found` returns a value, and panics if that takes longer than
+    /// `TIMEOUT`.
     #[track_caller]
     pub fn eventually<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         let deadline = self.host.now() + TIMEOUT;

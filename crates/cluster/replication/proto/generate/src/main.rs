@@ -1,4 +1,5 @@
-//! Generates `aryavarth.peer.v1.rs` from `peer.proto`, beside it or in the directory given.
+//! Generates `aryavarth.peer.v1.rs` from `peer.proto`. The output is written next to the input, or
+//! to the directory given as an argument.
 //!
 //! ```text
 //! $ cargo run --manifest-path crates/cluster/replication/proto/generate/Cargo.toml

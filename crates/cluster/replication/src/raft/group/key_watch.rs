@@ -1,6 +1,6 @@
-//! Proposes records only if no other proposal has written their keys meanwhile, as `WATCH` does for
-//! clients. A repair uses this, so it stops no writer and undoes no write. A split counts as a write
-//! of all keys.
+//! Conditional proposals that succeed only if no other proposal has written their keys in the
+//! meantime, much like `WATCH` for clients. Repair uses them so that it neither blocks writers nor
+//! overwrites their changes. A shard split counts as a write to every key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +47,8 @@ pub struct KeyWatch {
 }
 
 impl Group {
-    /// Watches the keys of a batch. `None` if this node does not lead, or the group has a watch.
+    /// Starts watching the keys in a batch. Returns `None` if this node is not the leader or the
+    /// group already has an active watch.
     pub fn watch(&self, keys: &WriteBatch) -> Option<KeyWatch> {
         let mut unwritten = Unwritten::default();
         for operation in keys.operations() {
@@ -62,15 +63,15 @@ impl Group {
 }
 
 impl KeyWatch {
-    /// The last entry before the watch.
+    /// Returns the index of the last entry appended before the watch started.
     pub fn since(&self) -> EntryIndex {
         self.since
     }
 
-    /// The keys that no entry after [`since`](KeyWatch::since) had written at the time of the call.
+    /// Returns the watched keys that no entry after [`since`](KeyWatch::since) has written so far.
     ///
     /// # Errors
-    /// If another node may have led meanwhile.
+    /// Fails if another node may have been the leader since the watch started.
     pub async fn unwritten(&self) -> Result<Unwritten> {
         self.group.read_index().await?;
         let state = self.group.0.state();
@@ -78,10 +79,11 @@ impl KeyWatch {
         watched.ok_or(Error::NotLeader { leader: None })
     }
 
-    /// Proposes `batch`, and waits until it is applied here.
+    /// Proposes `batch` and waits until it has been applied locally.
     ///
     /// # Errors
-    /// Those of any proposal; [`Error::Written`] if one of the keys in `seen` was written since.
+    /// Returns [`Error::Written`] if any key in `seen` has been written since, in addition to the
+    /// errors of an ordinary proposal.
     pub async fn propose(self, batch: WriteBatch, seen: &Unwritten) -> Result<EntryIndex> {
         let (done, outcome) = outcome();
         self.group.submit(

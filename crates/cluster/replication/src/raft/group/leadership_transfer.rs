@@ -10,13 +10,13 @@ use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 
 impl Group {
-    /// On the leader: makes `to` the leader, which must be a voter with almost all of the log. From
-    /// this call on, this node proposes nothing in the current term and has no lease. If `to` does
-    /// not take over in time, this node campaigns again.
+    /// Transfers leadership to `to`, which must be a voter that is nearly caught up. This node
+    /// immediately gives up its lease and accepts no further proposals in the current term. If `to`
+    /// does not take over in time, this node starts a new election.
     ///
     /// # Errors
-    /// [`Error::NotLeader`]; [`Error::Change`] if `to` is not another voter;
-    /// [`Error::TransferTimedOut`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if `to` is
+    /// not another voter, and [`Error::TransferTimedOut`] if `to` does not take over in time.
     pub fn transfer(&self, to: NodeId) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.transfer_leadership(to, OnTimeout::Campaign))
     }
@@ -38,7 +38,7 @@ impl Group {
         }
     }
 
-    /// On the leader: transfers leadership to another voter, because this node is about to stop or
+    /// Hands leadership to another voter. This is used when the leader is about to shut down or
     /// cannot apply entries.
     pub fn step_down(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {

@@ -1,4 +1,5 @@
-//! The members of a group: its first ones, learners, and changes of the voters by joint consensus.
+//! Membership operations on a Raft group: bootstrapping it, managing learners, and changing the
+//! voters through joint consensus.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +14,11 @@ use crate::raft::state::State;
 use crate::security::identity::NodeId;
 
 impl Group {
-    /// Creates a new group of `members`. Call this on any one of them, or on all with the same
-    /// members.
+    /// Bootstraps a new group consisting of `members`. Call this on any one of them, or on all of
+    /// them with the same list.
     ///
     /// # Errors
-    /// [`Error::Change`] if the group exists already, or this node is not a member.
+    /// Returns [`Error::Change`] if the group already exists or this node is not in `members`.
     pub fn initialize<'a>(&'a self, members: &'a [(NodeId, String)]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let members = Membership::of_voters(members).map_err(rejected)?;
@@ -26,19 +27,21 @@ impl Group {
         })
     }
 
-    /// Adds a learner, which begins to catch up at once.
+    /// Adds a learner, which immediately starts to catch up.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Change`], [`Error::Unknown`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if the change
+    /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn add_learner<'a>(&'a self, node: NodeId, address: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.change(Change::AddLearner(node, address.to_owned())))
     }
 
-    /// Changes the voters, by joint consensus. Each new voter must be a member already; old voters
-    /// that are not in `voters` leave the group.
+    /// Replaces the voter set using joint consensus. Every new voter must already be a member, and
+    /// previous voters that are not in `voters` leave the group.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Change`], [`Error::Unknown`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if the change
+    /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn set_voters<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.change(Change::Voters(voters.clone())).await?;
@@ -46,8 +49,9 @@ impl Group {
         })
     }
 
-    /// On the leader: completes a change of voters that stopped in joint consensus, for example
-    /// because its leader failed. Until then the old and the new voters must agree on each entry.
+    /// Completes a voter change that was left in joint consensus, for example because the previous
+    /// leader failed. Until the leader calls this, every entry needs a majority of both the old and
+    /// the new voters.
     pub async fn finish_change(&self) -> Result<()> {
         let goal = self.0.state().raft.members().goal().cloned();
         match goal {
@@ -56,13 +60,17 @@ impl Group {
         }
     }
 
+    /// Removes a learner from the group.
+    ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Change`], [`Error::Unknown`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if the change
+    /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn remove_learner(&self, node: NodeId) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.change(Change::RemoveLearner(node)))
     }
 
-    /// Proposes one configuration, and waits until it is applied here and known to a majority.
+    /// Proposes one configuration change, and waits until it is applied locally and a majority
+    /// knows that it is committed.
     async fn change(&self, change: Change) -> Result<()> {
         let append = |state: &mut State| {
             if let Ok(members) = state.raft.members().changed(&change) {
@@ -73,7 +81,7 @@ impl Group {
         let (done, outcome) = proposals::outcome();
         self.submit(append, done);
         outcome.await?;
-        // The change is committed, so a timeout here is no error.
+        // The change is already committed, so a timeout here is not an error.
         let is_known = |raft: &Raft| (!raft.has_pending_config()).then_some(());
         let _ = self.0.wait_within(self.0.timing.append_timeout(), is_known).await;
         Ok(())

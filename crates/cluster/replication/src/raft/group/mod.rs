@@ -1,13 +1,13 @@
-//! One shard's Raft group, on this node.
+//! The public interface to one shard's Raft group on this node.
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | [`Group`]: its start, its state, purging its log |
-//! | `proposals.rs` | writes are proposed, in order |
-//! | `key_watch.rs` | a proposal on the condition that its keys were not written |
-//! | `reads.rs` | the leader lease, and linearizable reads |
-//! | `members.rs` | the first members, learners, changes of the voters |
-//! | `leadership_transfer.rs` | another node becomes leader |
+//! | `mod.rs` | [`Group`]: startup, status and log purging |
+//! | `proposals.rs` | proposing writes in order |
+//! | `key_watch.rs` | proposals that are conditional on their keys being unmodified |
+//! | `reads.rs` | the leader lease and linearizable reads |
+//! | `members.rs` | initial members, learners and voter changes |
+//! | `leadership_transfer.rs` | handing leadership to another node |
 
 pub(crate) mod key_watch;
 mod leadership_transfer;
@@ -45,7 +45,7 @@ pub use self::reads::ReadPolicy;
 /// How long a purge may wait for the disk.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A shard's group on this node. Cheap to clone.
+/// A cheaply cloneable handle to a shard's Raft group on this node.
 #[derive(Clone)]
 pub struct Group(Arc<Replica>);
 
@@ -65,7 +65,7 @@ impl Group {
     /// Starts the group of `shard` from the state in the store.
     pub(crate) fn start(shard: ShardId, context: &NodeContext) -> Result<Group> {
         let replica = Replica::open(shard, context)?;
-        // The core has outputs from its start.
+        // Run an empty step to process the outputs that the Raft core produced at startup.
         replica.step(|_| ())?;
         Writer::start(&replica, context.syncer.clone());
         applier::start(&replica);
@@ -78,10 +78,10 @@ impl Group {
         &self.0
     }
 
-    /// Starts an election, if the group has no leader and this node is not a candidate already.
+    /// Starts an election, unless the group has a leader or this node is already a candidate.
     ///
     /// # Errors
-    /// [`Error::Stopped`](crate::Error::Stopped).
+    /// Returns [`Error::Stopped`](crate::Error::Stopped) if the replica has been stopped.
     pub fn campaign(&self) -> Result<()> {
         self.0.step(|state| {
             if state.raft.role() != aryavarth_raft::Role::Candidate {
@@ -98,21 +98,24 @@ impl Group {
         self.0.node
     }
 
-    /// Whether the log has never had an entry. Such a group must be
-    /// [initialized](Group::initialize) or become a member.
+    /// Returns whether the log has never contained an entry. Such a replica must either be
+    /// [initialized](Group::initialize) or be added to an existing group.
     pub fn is_new(&self) -> bool {
         self.0.state().raft.log().last().is_none()
     }
 
-    /// On the leader: whether a majority has disk space for writes that grow the stores. Entries
-    /// that a majority cannot store would also block the removals after them.
+    /// Returns whether a majority has enough disk space for writes that grow the store. The leader
+    /// checks this because entries that a majority cannot store would also block subsequent
+    /// deletions.
     pub fn can_grow(&self) -> bool {
         self.fullness_of_voters(self.0.store.fullness()) < Fullness::Tight
     }
 
-    /// On the leader: returns the state of the fullest disk if the stores cannot
-    /// [grow](Group::can_grow), and [`Fullness::Ample`] if they can. A leader also waits for its own
-    /// compaction while the followers have space, because its replica would otherwise stop.
+    /// Returns [`Fullness::Ample`] if the group's stores can [grow](Group::can_grow), and otherwise
+    /// the state of the fullest disk. Only meaningful on the leader.
+    ///
+    /// A compaction backlog on the leader is reported even if the followers have space, because the
+    /// leader's replica would otherwise stop.
     pub fn fullness(&self) -> Fullness {
         match self.0.store.fullness() {
             Fullness::Backlogged => Fullness::Backlogged,
@@ -148,7 +151,8 @@ impl Group {
             _ if is_small || fullness < Fullness::Tight => Claim::Remove,
             claim => claim,
         };
-        // While compaction copies records, the room is briefly smaller. An append then waits for it.
+        // Accept small entries without checking, because free space dips briefly while compaction
+        // copies records, and an append simply waits for it.
         if is_small && fullness != Fullness::Exhausted {
             return Some(reservation);
         }
@@ -169,66 +173,69 @@ impl Group {
         bytes <= state.disk_space.room(state.raft.members().voter_sets(), own, since, claim)
     }
 
-    /// On the leader: whether a majority has so much disk space that the stores
-    /// [can grow](Group::can_grow) for a while.
+    /// Returns whether a majority has enough disk space that the stores [can grow](Group::can_grow)
+    /// for some time. Only meaningful on the leader.
     pub fn has_ample_space(&self) -> bool {
         let own = (self.0.node, self.0.store.fullness());
         let state = self.0.state();
         state.disk_space.is_ample(state.raft.members().voter_sets(), own)
     }
 
-    /// On the leader: the limits for writes, unless a majority applies them easily.
+    /// Returns the limits that the leader should impose on writes, or `None` if a majority is
+    /// keeping up easily.
     pub fn backpressure(&self) -> Option<Backpressure> {
         let state = self.0.state();
         state.delays.backpressure(&state.raft, self.0.timing)
     }
 
-    /// Announces that this node will stop. [Backpressure](Group::backpressure) then lets the replicas
-    /// catch up that must replace it.
+    /// Announces that this node is about to shut down. [Backpressure](Group::backpressure) then
+    /// slows writes so that the replicas that must replace it can catch up.
     pub fn announce_stop(&self) {
         self.0.state().delays.expect_own_stop();
     }
 
-    /// Whether this replica has stopped because a write found the disk full.
+    /// Returns whether this replica has stopped because a write failed on a full disk.
     pub fn is_stopped_by_full_disk(&self) -> bool {
         matches!(self.0.state().stopped, Some(crate::Error::StoppedByFullDisk))
     }
 
-    /// Whether this node leads and can answer reads.
+    /// Returns whether this node is the leader and is ready to serve reads.
     pub fn is_leader(&self) -> bool {
         self.0.state().is_ready()
     }
 
-    /// Whether this node is the last leader that it knows of, even if it has stepped down.
+    /// Returns whether this node is the most recent leader that it knows of, even if it has since
+    /// stepped down.
     pub fn is_last_leader(&self) -> bool {
         let state = self.0.state();
         let leads = state.raft.leader() == Some(self.0.node);
         state.stopped.is_none() && (leads || state.raft.has_resigned())
     }
 
-    /// Whether the leader that this node knows has sent nothing for three leases.
+    /// Returns whether the known leader has been silent for three lease periods.
     pub fn misses_leader(&self) -> bool {
         self.0.state().raft.misses_leader()
     }
 
-    /// On a follower: whether its leader counts it as [behind](crate::MemberStatus::behind).
+    /// Returns whether this node is a follower that its leader considers to be
+    /// [behind](crate::MemberStatus::behind).
     pub fn is_behind(&self) -> bool {
         self.0.is_behind() && !self.is_leader()
     }
 
-    /// Whether this node has stepped down since the last call, because its entries did not reach a
-    /// majority.
+    /// Returns whether, since the last call, this node has stepped down because its entries did not
+    /// reach a majority.
     pub fn take_commit_failure(&self) -> bool {
         std::mem::take(&mut self.0.state().could_not_commit)
     }
 
-    /// Watches who leads. The channel closes when the group stops. Release a borrowed value before
-    /// any other call of the group.
+    /// Returns a channel that reports leadership changes and closes when the group stops. Release
+    /// any value borrowed from it before calling another method on the group.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
 
-    /// The last applied entry.
+    /// Returns the id of the last applied entry.
     pub fn applied(&self) -> Option<EntryId> {
         self.0.log.state().applied
     }
@@ -253,24 +260,28 @@ impl Group {
         }
     }
 
-    /// Checks that the indexes of this node have room for an entry with these effects. If the node
-    /// is the only voter, also checks that the entry can be applied: a corrupt record may hide the
-    /// current value of a key. Other groups continue without this node.
+    /// Checks that this node's indexes have room for an entry containing `effects`.
+    ///
+    /// If this node is the only voter, it also checks that the entry can be applied, since a
+    /// corrupt record may hide a key's current value. Groups with more voters skip that check
+    /// because they can continue without this node.
     ///
     /// # Errors
-    /// A full index, or the corruption.
+    /// Fails if an index is full or corruption prevents the entry from being applied.
     pub fn check(&self, effects: &WriteBatch) -> aryavarth::Result<()> {
         self.0.log.check_room(effects)?;
         if self.is_only_voter() { self.0.log.check(effects) } else { Ok(()) }
     }
 
-    /// Whether a committed entry cannot be applied here. Such a node should not lead.
+    /// Returns whether this replica is stuck on a committed entry that it cannot apply, in which
+    /// case it should not be the leader.
     pub fn is_blocked(&self) -> bool {
         self.0.gate.is_blocked()
     }
 
-    /// Keeps the records of the shard unchanged, so that several reads see the same state. `None`
-    /// if the records are changing now. Entries are not applied meanwhile, so release it soon.
+    /// Locks the shard's records so that several reads see the same state. Returns `None` if the
+    /// records are being modified. No entries are applied while the lock is held, so release it
+    /// promptly.
     pub fn lock_records(&self) -> Option<RecordsLock> {
         self.0.gate.lock_records()
     }
@@ -280,34 +291,37 @@ impl Group {
         self.0.gate.snapshots().is_none()
     }
 
-    /// The number of snapshots received since the group started; `None` while one is being
-    /// received, and once the replica has stopped. After a snapshot the records may lack newer keys
-    /// until the following entries are applied.
+    /// Returns the number of snapshots received since the group started, or `None` if one is being
+    /// received or the replica has stopped. After a snapshot, recent keys may be missing until the
+    /// subsequent entries have been applied.
     pub fn snapshots(&self) -> Option<u64> {
         self.0.gate.snapshots().filter(|_| !self.0.gate.is_sealed())
     }
 
-    /// The first entry that some member may lack, and could get from a log.
+    /// Returns the index of the oldest entry that some member may still need to receive from the
+    /// log.
     pub fn first_needed(&self) -> EntryIndex {
         self.0.needed.first(&self.0.state().raft)
     }
 
-    /// On the leader: how urgent a snapshot is now.
+    /// Returns how urgently this leader currently needs to send snapshots.
     pub fn urgency(&self) -> Urgency {
         Urgency::of_snapshots(&self.0)
     }
 
-    /// Purges the applied entries up to `up_to` from the log of this node. Followers that need one
-    /// of them are sent a snapshot.
+    /// Purges the applied entries up to `up_to` from this node's log. Followers that still need any
+    /// of them are sent a snapshot instead.
     ///
     /// # Errors
-    /// [`Error::Fenced`](crate::Error::Fenced), [`Error::Stopped`](crate::Error::Stopped),
-    /// [`Error::Timeout`](crate::Error::Timeout).
+    /// Returns [`Error::Fenced`](crate::Error::Fenced) or [`Error::Stopped`](crate::Error::Stopped)
+    /// if the replica has stopped, and [`Error::Timeout`](crate::Error::Timeout) if the purge does
+    /// not complete in time.
     pub fn purge(&self, up_to: EntryIndex) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Some(applied) = self.applied() else { return Ok(()) };
             let up_to = up_to.min(applied.index);
-            // The core learns of applied entries after the store, and purges only those.
+            // The Raft core only purges entries that it knows are applied, and it learns of them
+            // later than the store does.
             self.wait_applied(up_to, PURGE_TIMEOUT).await?;
             let written = self.0.step(|state| {
                 state.raft.purge(up_to);

@@ -1,9 +1,9 @@
-//! Proposes writes, in the order of the calls.
+//! Proposes writes to a Raft group, in the order in which the calls are made.
 //!
-//! A proposal can be bound to a term: it was computed from the writes in flight on the leader of
-//! that term, so no later leader may append it, not even the same node in a later term. Proposals
-//! that were computed from each other form a [`Chain`]. If one of them is refused, all later ones
-//! are refused too.
+//! A proposal can be bound to a term. This is necessary if it was computed from writes in flight on
+//! that term's leader, because then no later leader may append it, not even the same node in a
+//! later term. Proposals that depend on each other form a [`Chain`], in which the rejection of one
+//! causes all later ones to be rejected too.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,14 +17,16 @@ use crate::entry_log::{EntryId, EntryIndex, Term};
 use crate::error::{Error, Result};
 use crate::raft::state::{Done, STOPPED_EARLY, State};
 
-/// What a proposal was computed from.
+/// The state from which a proposal was computed, which determines when it may still be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
     /// The proposal is valid under any leader.
     Anything,
-    /// The records that this node has applied as the leader of this term.
+    /// The proposal depends on the records that this node has applied as the leader of the given
+    /// term.
     Term(Term),
-    /// Earlier proposals of the same chain, applied or not.
+    /// The proposal depends on earlier proposals in the same chain, which may not have been applied
+    /// yet.
     Chain(Chain),
 }
 
@@ -38,8 +40,8 @@ impl Basis {
 }
 
 impl Group {
-    /// Proposes `batch`. Proposals are appended in the order of the calls. `done` is called with
-    /// the outcome once `batch` is applied here or has failed; it must be quick and must not block.
+    /// Proposes `batch` and calls `done` once it has been applied locally or has failed. Proposals
+    /// are appended in call order. `done` must return quickly and must not block.
     pub fn propose_then(
         &self,
         batch: Arc<WriteBatch>,
@@ -49,8 +51,9 @@ impl Group {
         self.submit(|state| append(state, batch, basis), Box::new(done));
     }
 
-    /// Proposes `batch`, and waits until it is applied here. Proposals are appended in the order of
-    /// the calls, not of the awaits.
+    /// Proposes `batch` and returns a future that resolves once it has been applied locally.
+    /// Proposals are appended in call order, regardless of the order in which the futures are
+    /// awaited.
     pub fn propose(
         &self,
         batch: Arc<WriteBatch>,
@@ -91,10 +94,11 @@ pub(super) fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) ->
     proposed.map_err(|refusal| state.error(refusal))
 }
 
-/// A callback for the outcome of a proposal, and a future that waits for it.
+/// Returns a completion callback for a proposal, and a future that resolves when the callback is
+/// invoked.
 pub(super) fn outcome() -> (Done, impl Future<Output = Result<EntryIndex>> + Send + use<>) {
     let (done, outcome) = oneshot::channel();
-    // The caller may be gone.
+    // Ignore send errors, because the caller may have stopped waiting.
     let done = Box::new(move |result| _ = done.send(result));
     (done, async move { outcome.await.unwrap_or(Err(STOPPED_EARLY)) })
 }

@@ -1,5 +1,5 @@
-//! Linearizable reads: by the leader's lease, by a round trip to a majority, or on a follower that
-//! has applied what the leader names.
+//! Linearizable reads. The leader serves them under its lease or after a round trip to a majority,
+//! and a follower serves them once it has applied the leader's read index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,35 +17,38 @@ use crate::signal::Signal;
 /// How a leader ensures that a read is linearizable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadPolicy {
-    /// By its lease. Assumes that the nodes' clocks run at about the same rate.
+    /// Rely on the leader lease. This assumes that the nodes' clocks run at about the same rate.
     #[default]
     Lease,
-    /// By a round trip to a majority, shared by all waiting reads.
+    /// Confirm leadership with a round trip to a majority, which is shared by all waiting reads.
     ReadIndex,
 }
 
 impl Group {
-    /// The leader lease: while it is valid, this node may answer reads without asking its
-    /// followers. `None` if this node does not lead, has not yet applied all entries of earlier
-    /// leaders, or has lost contact with a majority.
+    /// Returns the leader lease, during which this node may serve reads without contacting its
+    /// followers. Returns `None` if this node is not the leader, has not yet applied all entries
+    /// from earlier terms, or has lost contact with a majority.
     pub fn lease(&self) -> Option<Lease> {
         self.0.lease.get()
     }
 
-    /// From now on, announces each lease that follows a time without one.
+    /// Registers a signal to be raised whenever this node acquires a lease after a period without
+    /// one.
     pub fn announce_leases_to(&self, signal: Arc<Signal>) {
         self.0.lease.announce_to(signal);
     }
 
-    /// Makes reads linearizable: returns once this node has applied all writes acknowledged before
-    /// the call. With [`ReadPolicy::Lease`], the [lease](Group::lease) must still be valid after
-    /// the read.
+    /// Waits until this node has applied every write acknowledged before the call, which makes a
+    /// subsequent read linearizable. With [`ReadPolicy::Lease`], the [lease](Group::lease) must
+    /// still be valid after the read.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Timeout`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, and [`Error::Timeout`] if the
+    /// wait times out.
     pub fn read_barrier(&self, policy: ReadPolicy) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // This leader applies an entry before it acknowledges it.
+            // There is nothing to wait for, because the leader applies each entry before
+            // acknowledging it.
             if policy == ReadPolicy::Lease && self.lease().is_some() {
                 return Ok(());
             }
@@ -54,11 +57,12 @@ impl Group {
         })
     }
 
-    /// On the leader: the index of an entry at or after all writes acknowledged before the call. A
-    /// follower that has applied it ([`Group::wait_applied`]) can answer a linearizable read.
+    /// Returns a log index that covers every write acknowledged before the call. A follower that
+    /// has applied this index (see [`Group::wait_applied`]) can serve a linearizable read.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Timeout`].
+    /// Returns [`Error::NotLeader`] if this node is not the leader, and [`Error::Timeout`] if a
+    /// majority does not respond in time.
     pub fn read_index(&self) -> BoxFuture<'_, Result<EntryIndex>> {
         Box::pin(async move {
             let confirmed = tokio::time::timeout(2 * self.0.timing.lease(), self.confirm_read());
@@ -79,7 +83,8 @@ impl Group {
     /// Waits until this node has applied the entry at `index`.
     ///
     /// # Errors
-    /// [`Error::Timeout`], [`Error::Stopped`].
+    /// Returns [`Error::Timeout`] if this takes longer than `within`, and [`Error::Stopped`] if the
+    /// replica is stopped.
     pub fn wait_applied(&self, index: EntryIndex, within: Duration) -> BoxFuture<'_, Result<()>> {
         let reached =
             move |raft: &Raft| raft.last_applied().filter(|it| it.index >= index).map(drop);
