@@ -1,4 +1,4 @@
-//! The thread that builds indexes, and keeps them current.
+//! The background thread that builds search indexes and keeps them up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,12 @@ use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
 use crate::upkeep::Upkeep;
 
-/// Interval between checks for changed keys and definitions. A search does not wait for it.
+/// Interval between checks for changed keys and definitions. A search does not wait for the next
+/// check.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Works until the server stops. `definitions` returns the current ones, or `None` if they cannot be read.
+/// Runs the indexing loop until the server shuts down. `definitions` returns the current index
+/// definitions, or `None` if they cannot be read.
 pub fn keep_current(
     data: &Data,
     indexer: &Indexer,
@@ -52,12 +54,12 @@ pub fn keep_current(
     upkeep.end(indexer, data);
 }
 
-/// Whether this node builds indexes.
+/// Returns whether search indexing is enabled on this node.
 pub(crate) fn is_indexing(data: &Data) -> bool {
     data.config().current().search_indexing == Switch::Yes
 }
 
-/// Reads database 0 as it is now.
+/// Gives indexing work access to the current state of database 0.
 pub(crate) struct Background<'m> {
     pub data: &'m Data,
     pub uncommitted: &'m Uncommitted,

@@ -1,4 +1,5 @@
-//! One command's way to an index: its moment, its memory and its time.
+//! Gives a command access to a search index, with a consistent snapshot and limits on memory and
+//! time.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
@@ -30,28 +31,31 @@ use crate::live::LiveIndex;
 use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
 
-/// What a command on another thread needs of its connection.
+/// The connection state that a search command needs while it runs on another thread.
 pub struct Call {
     pub client: Arc<ClientFlags>,
     pub sender: Sender,
     pub clock: ReadClock,
-    /// The writes of the connection that are in flight.
+    /// The connection's earlier writes that are still in flight, which the search must wait for.
     pub earlier: Vec<BatchId>,
     pub uncommitted: Uncommitted,
-    /// The shard of a replicated server, unless its records are locked already.
+    /// The shard to lock while taking a snapshot on a replicated server, unless the caller already
+    /// holds its lock.
     pub shard: Option<QueueId>,
-    /// Set while a replacement of all data is half done. `None` for the commands that load data.
+    /// A flag that is set while the whole dataset is being replaced. `None` for the commands that
+    /// load the new data.
     pub is_loading: Option<Arc<AtomicBool>>,
     pub began: Duration,
-    /// Whether other commands wait for the keys or the thread of the call.
+    /// Returns whether other commands are waiting for this call's keys or its thread.
     pub delays_others: Box<dyn Fn() -> bool + Send + Sync>,
     /// The start of the enclosing transaction or script, or `began` if there is none.
     pub delays_since: Duration,
 }
 
 impl Call {
-    /// Waits for the earlier writes of the connection. `timeout` is in milliseconds; 0 for none.
-    /// A call that delays others also ends after `search-timeout`, regardless of `timeout`.
+    /// Starts the call once the connection's earlier writes have completed. `timeout` is in
+    /// milliseconds, or 0 for none. A call that blocks other commands is also aborted after
+    /// `search-timeout`, regardless of `timeout`.
     pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
         data.await_all(&self.earlier)?;
         Ok(Running {
@@ -72,49 +76,52 @@ impl Call {
     }
 }
 
-/// `None` if `millis` is 0.
+/// Returns the deadline `millis` after `start`, or `None` if `millis` is 0.
 fn after(start: Duration, millis: u64) -> Option<Duration> {
     start.checked_add(Duration::from_millis(millis)).filter(|_| millis > 0)
 }
 
-/// A call on its thread. What the thread allocates counts as memory of clients until this is dropped.
+/// A search command in progress. Until it is dropped, the thread's allocations count as client
+/// memory.
 pub struct Running<'c> {
     call: &'c Call,
-    /// The shards whose records are locked for each snapshot.
+    /// The shards whose records are locked while a snapshot is taken.
     shards: Vec<QueueId>,
     background: Background<'c>,
     deadline: Option<Duration>,
-    /// Applies while other commands wait for the call.
+    /// An additional deadline that applies only while other commands are waiting for this call.
     deadline_if_awaited: Option<Duration>,
     memory: Option<RefCell<Metered<'c>>>,
-    /// Units of work since the last check of the time.
+    /// Units of work performed since the last timeout check.
     spent: Cell<usize>,
-    /// Why the work must end: it lacks memory or time.
+    /// The error that aborts the call once it has run out of memory or time.
     refusal: OnceCell<SearchError>,
-    /// Whether the replica could not be read, as while it receives a snapshot.
+    /// Whether the local replica was unavailable, for example because it was receiving a snapshot.
     is_lost: Cell<bool>,
-    /// Why a document could not be read. The search passes on only the text of that error.
+    /// The original error from a failed document read, kept because the search propagates only its
+    /// message.
     failed_read: Cell<Option<IndexerError>>,
 }
 
 impl Running<'_> {
-    /// For a call that reads these shards of a cluster.
+    /// Sets the cluster shards that this call reads.
     pub fn of_shards(self, shards: Vec<QueueId>) -> Self {
         Running { shards, ..self }
     }
 
-    /// Replaces the timeout of [`Call::begin`].
+    /// Overrides the timeout that was passed to [`Call::begin`].
     pub fn with_timeout(self, timeout: u64) -> Self {
         Running { deadline: after(self.call.began, timeout), ..self }
     }
 
-    /// For work that only a shutdown or its client may end, and whose memory other threads free.
+    /// Removes the time and memory limits. For work that only a shutdown or its own client may
+    /// abort, and whose memory is freed by other threads.
     pub fn without_limits(self) -> Self {
         Running { deadline: None, deadline_if_awaited: None, memory: None, ..self }
     }
 
-    /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error. If the index
-    /// proves to be corrupt, `search` is called again after the rebuild.
+    /// Calls `search` on an index that reflects all acknowledged writes, and converts a panic into
+    /// an error. If the index turns out to be corrupt, it is rebuilt and `search` is called again.
     pub fn read<R>(
         &self,
         indexer: &Indexer,
@@ -124,7 +131,8 @@ impl Running<'_> {
         self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
     }
 
-    /// The keys that searches can find. If the index is empty for lack of memory, a scan finds them.
+    /// Returns the keys of all searchable documents. Falls back on scanning the store if the index
+    /// has failed or does not fit in memory.
     pub fn keys(
         &self,
         indexer: &Indexer,
@@ -141,7 +149,8 @@ impl Running<'_> {
         }
     }
 
-    /// The memory of an index has its own limit, also while a call builds or updates it.
+    /// Returns the index for `definition`. Its memory is not charged to this call, because indexes
+    /// have their own limit.
     fn live(
         &self,
         indexer: &Indexer,
@@ -168,24 +177,27 @@ impl Running<'_> {
             let name = live.name.escape_ascii();
             let found =
                 contain(format_args!("search in {name}"), || search(reading.index(), &host));
-            // Corrupt bytes may have caused a panic.
+            // Verify the files after a panic, because corruption may have caused it.
             if reading.index().corruption().is_none()
                 && (found.is_ok() || reading.index().verify().is_ok())
             {
-                // A refusal may have looked like a missing value.
+                // Report an exceeded limit even if the search succeeded, because it may have
+                // mistaken the failure for a missing value.
                 let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
                 return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));
             }
         }
     }
 
-    /// For work on results, which reads no documents.
+    /// Returns a host that enforces this call's limits but reads no documents, for post-processing
+    /// results.
     pub fn host(&self) -> impl Host {
         Documents { running: self, moment: None }
     }
 }
 
-/// The text of the error has its code, if Redis gives it one.
+/// Converts an indexer error into a command error. The message already includes the error code
+/// wherever Redis uses one.
 pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
     match error.into() {
         IndexerError::Store(error) => error.into(),
@@ -222,7 +234,8 @@ impl<'c> Supervisor<'c> for Running<'c> {
 
     fn moment(&self) -> crate::Result<Moment<'c>> {
         let data = self.background.data;
-        // Long entries of a replicated log are applied in several steps.
+        // Lock the shards while taking the snapshot, because large Raft entries are applied in
+        // several steps.
         let locks = self.shards.iter().map(|shard| lock_records(data.cluster(), *shard));
         let _locks = locks.collect::<Result<Vec<_>, _>>().map_err(|error| {
             self.is_lost.set(true);
@@ -271,11 +284,11 @@ impl Host for Documents<'_, '_> {
         else {
             return;
         };
-        // First the records of the keys, then the fields of large hashes.
+        // Prefetch in two rounds: first the keys' own records, then the fields of large hashes.
         for _ in 0..2 {
             for key in keys {
                 let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
-                // The read that follows reports errors.
+                // Ignore errors while prefetching, because the actual read reports them.
                 let _ = uncontained(|| Waiting::Refused.during(attempt));
             }
             if !Misses::exist() {
@@ -332,7 +345,8 @@ impl Documents<'_, '_> {
     }
 }
 
-/// Calls `answer` for the slots of these shards. Fails unless this node leads them before and afterwards.
+/// Calls `answer` with the slots of the given shards. Fails unless this node leads them both before
+/// and after the call.
 pub fn answer_for(
     data: &Data,
     shards: Args<'_>,

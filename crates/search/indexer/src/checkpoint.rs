@@ -1,4 +1,9 @@
-//! Saves where all indexes are, so that a restart reads only the keys that have changed since.
+//! Checkpoints the state of all search indexes, so that a restart only has to read the keys that
+//! changed afterwards.
+//!
+//! A checkpoint contains a bookmark, which is a position in the store's log, and the segments and
+//! unread keys of each index. At startup, the log is replayed from the bookmark to find the changed
+//! keys.
 //!
 //! ```text
 //!  bookmark ─▶ deliver ─▶ capture each index ─▶ sync the segments and the store ─▶ replace the file
@@ -6,9 +11,10 @@
 //! ```
 //!
 //! # Invariants
-//! - A checkpoint has all changes before its bookmark, and none that the store can lose.
-//! - The file is in the folder of the log, and no backup has it. The bookmark recognizes a log that was
-//!   put back beside it, with one exception: see `docs/decisions/search.md`.
+//! - A checkpoint accounts for every change before its bookmark, and for none that the store could
+//!   still lose.
+//! - The file is kept in the log's directory and is not included in backups. The bookmark detects a
+//!   log that was restored next to it, with one exception described in `docs/decisions/search.md`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,11 +31,13 @@ use crate::changes::Changes;
 use crate::error::Result;
 use crate::live::{Captured, LiveIndex, SavedLiveIndex};
 
-/// Bytes of the log behind the bookmark at which the next checkpoint is due.
+/// A new checkpoint is due once the log has grown by this many bytes since the last one.
 const MAX_DISTANCE: u64 = 32 << 20;
-/// A start reads at most so many. Compaction and searches wait meanwhile.
+/// Maximum number of log bytes to replay at startup, during which compaction and searches are
+/// blocked.
 const MAX_REPLAYED: u64 = 2 << 30;
-/// By how many milliseconds the expiry clock may be behind a checkpoint.
+/// How far the expiry clock may be behind a checkpoint's timestamp before the indexes are rebuilt,
+/// in milliseconds.
 const CLOCK_TOLERANCE: u64 = 5000;
 const TOO_OLD: &str = "they are too far behind the log";
 
@@ -39,27 +47,30 @@ struct Checkpoint {
     bookmark: Vec<u64>,
     #[prost(message, repeated, tag = 2)]
     indexes: Vec<SavedLiveIndex>,
-    /// The indexes may lack keys that expire until then.
+    /// The checkpoint's timestamp in Unix milliseconds. Keys that expire by then may be missing
+    /// from the indexes.
     #[prost(uint64, tag = 3)]
     time: u64,
 }
 
-/// Another release may have other stems.
+/// Returns the checksum of a checkpoint. It covers the software version, because another release
+/// may stem words differently.
 fn checksum(bytes: &[u8]) -> [u8; 8] {
     let format = xxh3_64_with_seed(env!("CARGO_PKG_VERSION").as_bytes(), FORMAT);
     xxh3_64_with_seed(bytes, format).to_le_bytes()
 }
 
-/// The file, and what is known of its content.
+/// Reads and writes the checkpoint file, and remembers what the current one refers to.
 pub(crate) struct Checkpoints {
     store: KvStore,
-    /// `None` if there is no file.
+    /// The log position of the current checkpoint, or `None` if there is no checkpoint file.
     bookmark: Option<Bookmark>,
-    /// Their files must stay.
+    /// The segments that the checkpoint refers to, held so that their files are not deleted.
     segments: Vec<Arc<Segment>>,
-    /// That of the [`Storage`](crate::storage::Storage) when the file was written.
+    /// The version of the [`Storage`](crate::storage::Storage) when the checkpoint was written.
     version: u64,
-    /// The time of the checkpoint that was read, until the clock can be compared with it.
+    /// The timestamp of the loaded checkpoint, kept until the store's clock is set and can be
+    /// compared with it.
     unchecked_time: Option<u64>,
 }
 
@@ -78,10 +89,12 @@ impl Checkpoints {
         self.store.place().1.join("search-checkpoint")
     }
 
-    /// Passes each saved index to `resume`, which returns its segments. Then reports the changes since.
+    /// Loads the checkpoint and passes each saved index to `resume`, which returns its segments.
+    /// Then reports all later changes to `changes`.
     ///
     /// # Errors
-    /// Why all of them must be rebuilt. The file is removed then.
+    /// Returns the reason if the checkpoint is unusable. Its file is then removed, and all indexes
+    /// must be rebuilt.
     pub fn read(
         &mut self,
         resume: impl FnMut(SavedLiveIndex) -> Vec<Arc<Segment>>,
@@ -120,7 +133,8 @@ impl Checkpoints {
         bytes.map(|bytes| decode(bytes).ok_or_else(invalid)).transpose()
     }
 
-    /// Whether the clock has turned out to be behind the checkpoint. Keys that had expired are then back.
+    /// Returns whether the clock is behind the checkpoint's timestamp, in which case keys that had
+    /// expired may exist again.
     pub fn has_clock_gone_back(&mut self) -> bool {
         let clock = self.store.clock();
         let time = self.unchecked_time.take_if(|_| clock.is_set());
@@ -128,7 +142,7 @@ impl Checkpoints {
     }
 
     pub fn remove(&mut self) {
-        // The next start checks a file that remains.
+        // A failed deletion is harmless, because the next startup validates the file.
         let _ = self.store.place().0.remove(&self.path());
         (self.bookmark, self.segments) = Default::default();
     }
@@ -176,7 +190,8 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Allows the removal of segments that only the checkpoint needs. A restart then rebuilds their indexes.
+    /// Releases the segments that only the checkpoint refers to, so that they can be deleted. Their
+    /// indexes would then be rebuilt after a restart.
     pub fn release_segments(&mut self) {
         self.segments.clear();
     }

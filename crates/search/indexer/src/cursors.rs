@@ -1,7 +1,8 @@
-//! The rows of aggregations that their clients have not read yet.
+//! Cursors, which hold the `FT.AGGREGATE` rows that clients have not read yet.
 //!
-//! A cursor belongs to a user, because a pool of connections may read it over any of them. Cursors have
-//! a limit of their own: as memory of clients, abandoned ones would take the room for the replies of others.
+//! A cursor belongs to a user rather than a connection, because a connection pool may read it over
+//! any connection. Cursors have their own memory limit. If they counted as client memory, abandoned
+//! cursors would leave no room for other clients' replies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,9 +17,10 @@ use aryavarth_query::{Cursor, Found, MAX_CURSORS, Row, write_rows};
 use aryavarth_resp::Reply;
 use parking_lot::Mutex;
 
-/// The part of the memory for clients that all cursors may take in addition.
+/// All cursors together may use 1/n of the client memory limit, in addition to that limit.
 const PART: usize = 2;
-/// How long a cursor outlasts its index. A transaction may not have committed the index yet.
+/// How long an idle cursor is kept if its index is not defined, which allows for a transaction that
+/// has not committed the index yet.
 const WITHOUT_INDEX: Duration = Duration::from_secs(1);
 
 const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
@@ -29,13 +31,13 @@ const TOO_LARGE: CommandError = CommandError::limit(
      their end, or use FT.CURSOR DEL",
 );
 
-/// The [scope](crate::Definition::scope) of an index, and the id of a cursor.
+/// Identifies a cursor by the [scope](crate::Definition::scope) of its index and its own id.
 type CursorName = (u128, u64);
 
 #[derive(Default)]
 pub struct Cursors {
     open: Mutex<BTreeMap<CursorName, Open>>,
-    /// Their number, for workers, which must not wait for the lock.
+    /// The number of open cursors, which workers can read without waiting for the lock.
     count: AtomicUsize,
 }
 
@@ -44,13 +46,14 @@ struct Open {
     options: Cursor,
     total: u64,
     rows: VecDeque<Row>,
-    /// Bytes of the rows and their list.
+    /// The memory used by the remaining rows and their queue, in bytes.
     memory: usize,
     last_used: Duration,
 }
 
 impl Cursors {
-    /// Replies with the first rows, and keeps the others for the user of `owner`.
+    /// Replies with the first page of rows, and stores the rest in a new cursor owned by the user
+    /// of `owner`.
     pub fn open(
         &self,
         data: &Data,
@@ -59,7 +62,7 @@ impl Cursors {
         Found { total, mut rows }: Found,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        // As in Redis, only a page that is not full ends a cursor.
+        // As in Redis, a cursor is finished only when it returns a page that is not full.
         if rows.len() < options.count {
             write_page(total, &rows, 0, reply);
             return Ok(());
@@ -68,7 +71,7 @@ impl Cursors {
         let memory = size_of::<Open>() + rest.iter().map(Row::memory).sum::<usize>();
         let new = Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic() };
         let limit = data.memory().budget(data.config().hot().clients_memory()).limit / PART;
-        // JavaScript has integers of 53 bits.
+        // Keep the id within 53 bits, so that JavaScript clients can represent it exactly.
         let id = (random() >> 12) + 1;
         self.change(|open| {
             let of_index = open.range((index, 0)..=(index, u64::MAX));
@@ -84,7 +87,7 @@ impl Cursors {
         Ok(())
     }
 
-    /// Replies with the next rows.
+    /// Replies with the next page of rows from a cursor.
     pub fn read(
         &self,
         name: CursorName,
@@ -97,7 +100,7 @@ impl Cursors {
                 let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
                 let count = count.unwrap_or(cursor.options.count);
                 let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
-                // The list keeps its capacity.
+                // Subtract only the rows' contents, because the queue keeps its capacity.
                 cursor.memory -=
                     rows.iter().map(|row| row.memory() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic();
@@ -122,8 +125,8 @@ impl Cursors {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Removes the cursors that are idle for too long, whose index is none of `indexes`, or whose owner
-    /// no longer is a user.
+    /// Removes cursors that have been idle for too long, whose index is not in `indexes`, or whose
+    /// user no longer exists.
     pub fn remove_unused(
         &self,
         now: Duration,
@@ -139,7 +142,8 @@ impl Cursors {
         self.change(|open| open.extract_if(.., is_unused).collect::<Vec<_>>());
     }
 
-    /// `change` returns the cursors that it removes, so that their rows are not freed under the lock.
+    /// Modifies the cursor map under its lock. `change` should return any cursors that it removes,
+    /// so that they are freed outside the lock.
     fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<CursorName, Open>) -> R) -> R {
         let mut open = self.open.lock();
         let outcome = change(&mut open);
@@ -148,8 +152,9 @@ impl Cursors {
     }
 }
 
-/// The cursors that must end so that `new` fits into `limit` bytes: the least recently used ones of
-/// users that have more than its owner would have. `None` if these do not suffice.
+/// Chooses the cursors to evict so that `new` fits within `limit` bytes. It picks the least
+/// recently used cursors of users who hold more memory than the new cursor's owner would, and
+/// returns `None` if that is not enough.
 fn displaced_by(
     open: &BTreeMap<CursorName, Open>,
     new: &Open,
@@ -177,7 +182,7 @@ fn displaced_by(
     (excess == 0).then_some(displaced)
 }
 
-/// `id` is 0 for the last page.
+/// Writes a page of rows followed by the cursor id, which is 0 on the last page.
 fn write_page(total: u64, rows: &[Row], id: u64, reply: &mut Reply<'_>) {
     reply.array(2);
     write_rows(total, rows, reply);

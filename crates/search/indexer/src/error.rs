@@ -1,4 +1,4 @@
-//! Why an index cannot be read.
+//! Errors that prevent a search index from being read.
 
 use aryavarth_base::containment::Panicked;
 use aryavarth_postings::PostingsError;
@@ -9,14 +9,14 @@ pub type Result<T> = std::result::Result<T, IndexerError>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum IndexerError {
-    /// The request has ended before the index was complete. Another one may succeed.
+    /// The request timed out while the index was still being built. A retry may succeed.
     #[error("LOADING The index is being built: {percent} % of the keys were read")]
     Building { percent: u64 },
     #[error(
         "OOM The indexes need more than {limit} bytes: raise search-max-memory, or drop an index"
     )]
     TooLarge { limit: usize },
-    /// A change has panicked. The index must be built again.
+    /// An update of the index panicked, so the index must be rebuilt.
     #[error(transparent)]
     Panicked(#[from] Panicked),
     #[error(
@@ -26,7 +26,7 @@ pub enum IndexerError {
     Failed,
     #[error("ERR search-indexing is off on this node: start it with `--search-indexing yes`")]
     SwitchedOff,
-    /// The index must be built again.
+    /// The index's files are unusable, so it must be rebuilt.
     #[error("IOERR {0}")]
     Files(#[from] PostingsError),
     #[error("IOERR {0}")]

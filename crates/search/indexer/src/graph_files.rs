@@ -1,12 +1,12 @@
-//! Saves the graphs of indexes, so that a restart need not build them again.
+//! Saves the vector graphs of indexes, so that they need not be rebuilt after a restart.
 //!
 //! ```text
 //!  search-graphs/HASH    of the name of the index
 //!                        for each field:  length u32 │ name │ length u32 │ edges
 //! ```
 //!
-//! The edges have a checksum, and are used only for vectors that are unchanged. So a file may be outdated,
-//! torn or missing, and is not synced.
+//! The edges are checksummed, and are reused only for vectors that have not changed. A stale, torn
+//! or missing file is therefore harmless, and the files are not synced.
 #![allow(clippy::disallowed_methods, reason = "the files are no part of the store")]
 
 use std::fs;
@@ -41,7 +41,8 @@ impl GraphFiles {
         std::iter::from_fn(|| part().zip(part())).collect()
     }
 
-    /// Streams the graphs to a file, as a full server has no memory for a copy.
+    /// Streams an index's graphs to a file, because a server near its memory limit has no room for
+    /// a serialized copy.
     pub fn write(&self, name: &[u8], index: &Index) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         let new = self.folder.join("new");
@@ -54,11 +55,12 @@ impl GraphFiles {
             file.flush()?;
             fs::rename(&new, self.path(name))
         };
-        // The store may need the space.
+        // Delete the partial file on failure, because the store may need the disk space.
         write().inspect_err(|_| _ = fs::remove_file(&new))
     }
 
-    /// Removes the files of all other indexes. Those that remain are tried again with the next call.
+    /// Deletes the graph files of all indexes except the given ones. Failed deletions are retried
+    /// on the next call.
     pub fn retain<'n>(&self, indexes: impl Iterator<Item = &'n [u8]>) {
         let kept: Vec<PathBuf> = indexes.map(|index| self.path(index)).collect();
         for file in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
@@ -69,7 +71,7 @@ impl GraphFiles {
     }
 }
 
-/// Calls `write`, and puts the length of its bytes before them.
+/// Calls `write`, and prefixes its output with the output's length.
 fn write_part<F: Write + Seek>(
     file: &mut F,
     write: impl FnOnce(&mut F) -> io::Result<()>,

@@ -1,4 +1,4 @@
-//! All indexes of a server.
+//! Manages all search indexes of a server.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ use crate::usage::{Totals, Usage};
 pub struct Indexer {
     pub cursors: Cursors,
     store: KvStore,
-    /// By the [id](Definition::id) of their definition.
+    /// The indexes, keyed by the [id](Definition::id) of their definition.
     indexes: RwLock<BTreeMap<u128, Arc<LiveIndex>>>,
     /// Held while an index is added or removed.
     changing: Mutex<()>,
@@ -59,7 +59,8 @@ impl Indexer {
         &self.changes
     }
 
-    /// Continues the indexes of the checkpoint. Only the first call does that, and others wait for it.
+    /// Restores the indexes from the checkpoint. Only the first call does the work, and concurrent
+    /// calls wait for it.
     pub(crate) fn resume(&self) {
         self.resumed.call_once(|| {
             let Some(folder) = self.storage.folder() else { return };
@@ -81,7 +82,7 @@ impl Indexer {
         });
     }
 
-    /// Removes the files of a node that no longer indexes.
+    /// Deletes the checkpoint and segment files on a node where indexing has been disabled.
     pub(crate) fn discard_files(&self) {
         if let Some(folder) = self.storage.folder() {
             self.checkpoints.lock().remove();
@@ -106,7 +107,8 @@ impl Indexer {
         if checkpoints.is_due(version) {
             let all = Vec::from_iter(self.indexes.read().values().cloned());
             outcome = checkpoints.write(version, &all, &self.changes, data);
-            // Dropping an index must free space, also if no checkpoint fits.
+            // Dropping an index must free disk space even if the disk is too full to write a new
+            // checkpoint.
             if checkpoints.is_due(version) && folder.is_full() {
                 checkpoints.release_segments();
             }
@@ -115,7 +117,8 @@ impl Indexer {
         outcome
     }
 
-    /// Whether the indexes that existed at the start are known to be built, or one has stalled.
+    /// Returns whether the indexes that existed at startup have all been built, or one of them has
+    /// stalled.
     pub fn has_started(&self) -> bool {
         self.has_started.load(Ordering::Relaxed)
     }
@@ -124,14 +127,16 @@ impl Indexer {
         self.has_started.store(true, Ordering::Relaxed);
     }
 
-    /// For a store that ends with its process.
+    /// Stops writing index files. Used for a transient store, whose data is discarded when the
+    /// process exits.
     pub fn stop_saving(&self) {
         self.storage.stop();
     }
 
     pub fn resume_saving(&self) {
         self.storage.resume();
-        // They lack what only a restart needs.
+        // Rebuild the indexes, because transient ones omit the data that is needed to restore them
+        // after a restart.
         self.rebuild_all();
     }
 
@@ -139,28 +144,31 @@ impl Indexer {
         self.all().iter().for_each(|(_, index)| index.rebuild());
     }
 
-    /// The index of a definition, if it has begun.
+    /// Returns the index for `definition`, if it has been created.
     pub fn find(&self, definition: &Definition) -> Option<Arc<LiveIndex>> {
         self.indexes.read().get(&definition.id).cloned()
     }
 
-    /// The index of a definition. A new one may read a file, so this is not for workers.
+    /// Returns the index for `definition`, creating it if necessary. Creation may read from disk,
+    /// so do not call this on a worker thread.
     pub fn index(&self, definition: &Definition) -> Arc<LiveIndex> {
         self.find(definition).unwrap_or_else(|| self.add(definition))
     }
 
-    /// Memory of all indexes, in bytes.
+    /// Returns the memory used by all indexes, in bytes.
     pub fn memory(&self) -> usize {
         self.totals.memory.load(Ordering::Relaxed)
     }
 
-    /// Whether an index may [slow](Indexer::slows_until) the writers of some key.
+    /// Returns whether any index may currently be applying [backpressure](Indexer::slows_until) to
+    /// writers.
     #[inline]
     pub fn may_slow_writers(&self) -> bool {
         self.totals.may_slow_writers.load(Ordering::Relaxed)
     }
 
-    /// Until when a write of these keys of database 0 should wait, as an index is catching up with earlier ones.
+    /// Returns the time until which a write to `keys` in database 0 should be delayed, if an index
+    /// that covers them is still catching up.
     pub fn slows_until(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
         let indexes = self.indexes.read();
         let mut behind = indexes.values().filter(|it| now < it.usage.slows_until()).peekable();
@@ -188,7 +196,8 @@ impl Indexer {
 
     fn begin(&self, definition: &Definition) -> Arc<LiveIndex> {
         let name = &definition.name;
-        // After `FT.ALTER`, the earlier index has newer graphs than the file.
+        // After `FT.ALTER`, prefer the graphs of the previous index, which are newer than the saved
+        // file.
         let earlier = self.all().into_iter().filter(|(_, index)| index.name == *name);
         let graphs = earlier.filter_map(|(_, index)| index.if_complete(Index::save_graphs)).next();
         let graphs = graphs.unwrap_or_else(|| self.storage.graphs.read(name));
@@ -198,14 +207,15 @@ impl Indexer {
         Arc::new(LiveIndex::new(definition, graphs, Usage::new(&self.totals), changes, storage))
     }
 
-    /// Removes an index, unless a search uses it: it would miss changes.
+    /// Removes an index unless a search is still using it, in which case the search would miss
+    /// changes.
     pub(crate) fn remove(&self, id: u128) {
         let _changing = self.changing.lock();
         let mut indexes = self.indexes.write();
         let is_unused = indexes.get(&id).is_some_and(|index| Arc::strong_count(index) == 1);
         let removed = is_unused.then(|| indexes.remove(&id));
         let is_empty = indexes.is_empty();
-        // Writers wait for the lock, and freeing an index takes long.
+        // Release the lock first, because it blocks writers and freeing an index is slow.
         drop(indexes);
         drop(removed);
         if is_empty {

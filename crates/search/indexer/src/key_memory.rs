@@ -1,7 +1,9 @@
-//! Limits the memory with which one key is indexed: its copy, its parsed form, and what it adds to the index.
+//! Limits the memory used to index one key, including its copy, its parsed form and its additions
+//! to the index.
 //!
-//! Several threads can each change an index. Only one of them works on a large key at a time, so all
-//! together exceed `search-max-memory` by little more than the limit of one key.
+//! Several threads can update different indexes concurrently, but only one at a time may process a
+//! large key. Together they therefore exceed `search-max-memory` by little more than the limit for
+//! one key.
 
 use std::cell::{Cell, OnceCell};
 
@@ -9,18 +11,19 @@ use aryavarth_base::heap::HeapMeter;
 use aryavarth_query::{Memory, SearchError};
 use parking_lot::{Mutex, MutexGuard};
 
-/// A key may use 1/n of the limit of all indexes.
+/// Indexing one key may use 1/n of `search-max-memory`.
 const SHARE: usize = 4;
-/// Each key may use so many bytes. Under a very low limit, the index fails instead of its keys.
+/// Minimum per-key memory limit in bytes. With a very low `search-max-memory`, the whole index
+/// fails rather than individual keys.
 const LEAST: usize = 4 << 20;
-/// Bytes above which a key waits for other large keys.
+/// Keys that need more than this many bytes of memory are indexed one at a time.
 const LARGE: usize = 2 << 20;
 /// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
 const LARGEST_DOCUMENT: usize = 64 << 20;
 
 pub(crate) struct KeyMemory<'l> {
     meter: HeapMeter,
-    /// In bytes.
+    /// The memory limit for this key, in bytes.
     limit: usize,
     large_keys: &'l Mutex<()>,
     turn: OnceCell<MutexGuard<'l, ()>>,
@@ -28,7 +31,8 @@ pub(crate) struct KeyMemory<'l> {
 }
 
 impl<'l> KeyMemory<'l> {
-    /// Begins to measure. `limit` is that of all indexes, which share the lock `large_keys`.
+    /// Starts measuring the memory for one key. `limit` is the memory limit for all indexes, which
+    /// also share the `large_keys` lock.
     pub fn begin(limit: usize, large_keys: &'l Mutex<()>) -> KeyMemory<'l> {
         KeyMemory {
             meter: HeapMeter::start(),
@@ -39,12 +43,13 @@ impl<'l> KeyMemory<'l> {
         }
     }
 
-    /// The bytes that one key may use under this limit of all indexes.
+    /// Returns the per-key memory limit in bytes, given the limit for all indexes.
     pub fn limit_under(limit: usize) -> usize {
         LEAST.max(limit / SHARE)
     }
 
-    /// Decides for each part of one document whether it may be copied.
+    /// Returns a callback that decides, given its size, whether the next part of a document may be
+    /// copied.
     pub fn admit_copies(&self) -> impl FnMut(usize) -> bool {
         let mut copied = 0;
         move |bytes| {

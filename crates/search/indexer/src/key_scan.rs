@@ -1,4 +1,5 @@
-//! Finds the keys of an index that is empty for lack of memory, so that it can be dropped with them.
+//! Finds the keys covered by an index that was emptied for lack of memory, so that dropping the
+//! index can still delete its documents.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::error::Result;
 use crate::live::LiveIndex;
 use crate::supervisor::Supervisor;
 
-/// The keys that the index would have, by a scan of all keys. `memory` limits the result.
+/// Scans the store for all keys that the index would contain. `memory` limits the size of the
+/// result.
 pub(crate) fn scan_keys(
     live: &LiveIndex,
     part: Part<'_>,

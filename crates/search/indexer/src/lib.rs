@@ -1,5 +1,10 @@
-//! Keeps search indexes current with the keys of a store. Only their definitions are data; an index is a
-//! cache, which each node builds for itself.
+//! Keeps search indexes up to date with the keys of a store. Only the index definitions are stored
+//! as data. An index itself is a cache that each node builds locally.
+//!
+//! Writers do not update indexes directly. When a client changes `user:1`, for example, the key is
+//! only marked as pending for each index that covers it. A background thread later reads it from a
+//! snapshot and indexes it. A search first processes any keys that are still pending, so it sees
+//! every acknowledged write. A new index is filled by a scan of all keys.
 //!
 //! ```text
 //!  any write ─▶ the store applies it ─▶ pending keys ─▶ read from a snapshot ─▶ index
@@ -7,14 +12,18 @@
 //!                                           a background thread      each search, first
 //! ```
 //!
-//! After a restart, an index continues from a checkpoint, and reads only the keys that have changed since.
+//! After a restart, an index resumes from a checkpoint and reads only the keys that have changed
+//! since.
 //!
-//! It follows the store and not the commands. So scripts, eviction, restores and followers need no code.
+//! Because the indexer observes the store rather than commands, scripts, eviction, restores and
+//! followers need no special handling.
 //!
 //! # Invariants
-//! - After the scan, each key whose document differs from the store is pending or undelivered.
-//! - A search runs on an index that equals one snapshot, from which it also reads the fields.
-//! - No search sees an index whose change has panicked.
+//! - Once the initial scan is complete, every key whose indexed document differs from the store is
+//!   either pending or awaiting delivery.
+//! - A search runs on an index that matches one snapshot, and reads field values from the same
+//!   snapshot.
+//! - No search ever uses an index whose update panicked.
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 

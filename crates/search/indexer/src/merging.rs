@@ -1,4 +1,4 @@
-//! The thread that merges segments, and checks their files.
+//! The background thread that merges index segments and scrubs their files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::live::LiveIndex;
 use crate::moment::Uncommitted;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Delay after the disk has refused a segment.
+/// How long merges to disk are paused after a segment could not be written.
 const ERROR_DELAY: Duration = Duration::from_secs(2);
-/// Bytes that are checked in each interval without a merge.
+/// Number of bytes that are scrubbed in each interval without a merge.
 const SCRUBBED: usize = 256 << 10;
 
-/// Works until the server stops.
+/// Merges and scrubs segments until the server shuts down.
 pub fn keep_merging(data: &Data, indexer: &Indexer) {
     let background = Background { data, uncommitted: &Uncommitted::default() };
     let mut paused_until = Duration::ZERO;
@@ -32,7 +32,8 @@ pub fn keep_merging(data: &Data, indexer: &Indexer) {
             match index.merge(folder.map_or(Destination::Memory, Destination::Folder), &background)
             {
                 Ok(true) => (has_merged, is_failing) = (true, is_failing && folder.is_none()),
-                // The other thread rebuilds an index that is corrupt.
+                // Only write errors are handled here, because the indexing thread rebuilds a
+                // corrupt index.
                 Err(IndexerError::Files(error @ PostingsError::NotWritten { .. })) => {
                     paused_until = clock::monotonic() + ERROR_DELAY;
                     if !std::mem::replace(&mut is_failing, true) {
@@ -49,7 +50,8 @@ pub fn keep_merging(data: &Data, indexer: &Indexer) {
     }
 }
 
-/// Finds bytes that have changed after their first check. This is where it continues.
+/// The position of the background scrub, which detects segment data that was corrupted after its
+/// first verification.
 #[derive(Default)]
 struct Scrub {
     segment: Option<SegmentName>,
@@ -65,7 +67,7 @@ impl Scrub {
         for segment in segments {
             let start = if segment.name() == self.segment { self.offset } else { 0 };
             let end = segment.bytes().min(start + left);
-            // The segment remembers an error.
+            // The result can be ignored, because the segment itself records any corruption.
             let _ = segment.verify(start..end);
             left -= end - start;
             if left == 0 {

@@ -1,4 +1,5 @@
-//! Reads documents as of one moment: from a snapshot, and in a transaction from its own writes first.
+//! Reads documents from a consistent snapshot of the store, overlaid with the current transaction's
+//! uncommitted writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,22 +20,24 @@ use aryavarth_types::types::{ModuleType, ValueType};
 use crate::changes::{Changed, Key, covers};
 use crate::error::Result;
 
-/// Memory of a field besides its bytes.
+/// Memory overhead of a hash field in bytes, excluding its name and value.
 const OVERHEAD: usize = 80;
-/// The versions of uncommitted records begin here, above all others.
+/// Base version number for uncommitted records, chosen to be higher than any committed version.
 const FIRST_UNCOMMITTED: u64 = 1 << 62;
 
 pub struct Moment<'m> {
     pub snapshot: Snapshot,
-    /// That of database 0.
+    /// The keyspace of database 0.
     pub keyspace: &'m Keyspace,
     pub elements: &'m Keyspace,
-    /// Not before the snapshot. Keys and fields that expire until then do not exist.
+    /// The time at which expiry is evaluated, which is no earlier than the snapshot. Keys and
+    /// fields that expire by then are treated as absent.
     pub now: UnixMillis,
     pub uncommitted: &'m Uncommitted,
 }
 
-/// The newest writes of a transaction, by keyspace and key. `None` is a removal.
+/// A transaction's latest uncommitted write to each key, grouped by keyspace. `None` represents a
+/// deletion.
 #[derive(Default)]
 pub struct Uncommitted {
     records: BTreeMap<KeyspaceNumber, BTreeMap<Vec<u8>, Option<Record>>>,
@@ -49,7 +52,7 @@ struct Record {
 }
 
 impl Uncommitted {
-    /// Adds the next write.
+    /// Records a write of the transaction, replacing any earlier write to the same key.
     pub fn add(&mut self, Operation { keyspace, key, effect }: Operation<'_>) {
         self.count += 1;
         let version = Sequence(FIRST_UNCOMMITTED + self.count);
@@ -72,7 +75,7 @@ impl Uncommitted {
     }
 }
 
-/// The fields of a hash that were read so far, and their first deadline.
+/// The hash fields that have been read so far, and the earliest of their expiry times.
 struct Gathered<'c> {
     fields: Vec<(Vec<u8>, Vec<u8>)>,
     deadline: Option<UnixMillis>,
@@ -95,17 +98,17 @@ impl Gathered<'_> {
     }
 }
 
-/// What the record of a key contains.
+/// The kind of value found in a key's main record.
 enum Found {
     Other,
-    /// Its fields were gathered.
+    /// A hash stored in a single record, whose fields have already been collected.
     SmallHash,
     LargeHash(CollectionId),
     Json(Vec<u8>),
     LargeJson(CollectionId, Totals),
 }
 
-/// Whether a record is a document of such an index.
+/// Returns whether a record holds the type of document, hash or JSON, that `source` specifies.
 pub(crate) fn is_document(source: Source, entry: &EntryRef<'_>) -> bool {
     match source {
         Source::Hash => ValueType::of(entry.tag, entry.value) == Some(ValueType::Hash),
@@ -117,11 +120,12 @@ pub(crate) fn is_document(source: Source, entry: &EntryRef<'_>) -> bool {
 }
 
 impl Moment<'_> {
-    /// The document at a key, if it has this type. `charge` is asked before bytes are copied. If it refuses,
-    /// the document has no content.
+    /// Reads the document at `key`, or returns `None` if it is missing or of another type. `charge`
+    /// is called before bytes are copied, and if it returns false, the document is returned without
+    /// content.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be read.
     pub fn document(
         &self,
         key: &[u8],
@@ -183,7 +187,8 @@ impl Moment<'_> {
         Found::SmallHash
     }
 
-    /// Malformed nodes give an empty text, which is no JSON. So only this key fails, not the index.
+    /// Reassembles the text of a large JSON document. Malformed nodes yield an empty string, which
+    /// is invalid JSON, so only this key fails rather than the whole index.
     fn text(
         &self,
         id: CollectionId,
@@ -235,7 +240,7 @@ impl Moment<'_> {
         Ok(())
     }
 
-    /// The keys of an index that the transaction has written.
+    /// Returns the keys covered by `schema` that the current transaction has written.
     pub(crate) fn uncommitted_keys(&self, schema: &Schema) -> Result<Vec<Key>> {
         let wanted = |(keyspace, key): (_, &[u8])| {
             (keyspace == self.keyspace.number() && covers(schema, key)).then(|| Key::from(key))
@@ -266,7 +271,8 @@ impl Moment<'_> {
         let number = keyspace.number();
         Ok(match self.uncommitted.records.get(&number).and_then(|records| records.get(key)) {
             None => {
-                // A lookup may fill the record cache, which has a budget of its own.
+                // Do not charge the lookup to this request, because it may fill the record cache,
+                // which has its own budget.
                 let exemption = Exemption::begin();
                 let take = |entry: EntryRef<'_>| exemption.except(|| take(entry));
                 self.snapshot.read_entry(keyspace, key, take)?.flatten()
@@ -278,7 +284,8 @@ impl Moment<'_> {
         })
     }
 
-    /// Calls `show` with each element, until it returns false. A malformed block has none.
+    /// Calls `show` for each element in `range` until it returns false. A malformed block is
+    /// treated as empty.
     fn each_element(
         &self,
         range: Range<Vec<u8>>,

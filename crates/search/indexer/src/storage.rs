@@ -1,4 +1,4 @@
-//! Where indexes keep their files.
+//! The on-disk layout of search indexes.
 //!
 //! ```text
 //!  search/NAME.*                segments
@@ -19,11 +19,11 @@ use crate::graph_files::GraphFiles;
 pub(crate) struct Storage {
     folder: Arc<Folder>,
     pub graphs: GraphFiles,
-    /// Whether the directory must stay unchanged.
+    /// Whether saving is disabled, in which case the data directory must not be modified.
     is_stopped: AtomicBool,
     /// Whether the last flush has failed. Only the first failure is logged.
     is_failing: AtomicBool,
-    /// Rises with each change that is worth a checkpoint.
+    /// A counter that is incremented by every change that warrants a new checkpoint.
     version: AtomicU64,
 }
 
@@ -47,7 +47,7 @@ impl Storage {
         self.is_stopped.load(Relaxed)
     }
 
-    /// `None` while it is stopped.
+    /// Returns the segment directory, or `None` while saving is disabled.
     pub fn folder(&self) -> Option<&Arc<Folder>> {
         (!self.is_stopped()).then_some(&self.folder)
     }
@@ -60,8 +60,8 @@ impl Storage {
         self.version.load(Relaxed)
     }
 
-    /// Writes the buffer of an index as a segment. If the disk refuses it, it stays in memory until a
-    /// merge moves it.
+    /// Flushes an index's buffer to a new segment. If the disk write fails, the segment is kept in
+    /// memory until a merge moves it to disk.
     pub fn flush(&self, index: &mut Index) -> Result<(), PostingsError> {
         self.note_change();
         if let Some(folder) = self.folder() {

@@ -1,4 +1,5 @@
-//! What an index needs of the thread that works on it.
+//! The interface through which an index gets snapshots and resource limits from the thread that
+//! updates it.
 
 use aryavarth::Keyspace;
 use aryavarth_keyspace::Data;
@@ -6,19 +7,20 @@ use aryavarth_keyspace::Data;
 use crate::error::Result;
 use crate::moment::Moment;
 
-/// The thread that works on an index: a search, or the background thread.
+/// Provides store access and limits to indexing work. Implemented by searches and by the background
+/// thread.
 pub trait Supervisor<'m> {
     fn data(&self) -> &Data;
 
-    /// The keyspace of database 0.
+    /// Returns the keyspace of database 0.
     fn keyspace(&self) -> &'m Keyspace;
 
-    /// Takes a snapshot.
+    /// Takes a snapshot of the store from which documents can be read.
     fn moment(&self) -> Result<Moment<'m>>;
 
-    /// Fails if the work must end. It is continued later.
+    /// Fails if indexing must be interrupted. The remaining work is resumed later.
     fn check(&self) -> Result<()>;
 
-    /// Maximum memory of all indexes, in bytes.
+    /// Returns the memory limit for all indexes combined, in bytes.
     fn memory_limit(&self) -> usize;
 }

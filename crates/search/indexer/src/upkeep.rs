@@ -1,4 +1,4 @@
-//! The background work on all indexes.
+//! Schedules background maintenance for all indexes: creating, updating, saving and removing them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,27 +13,30 @@ use crate::live::LiveIndex;
 use crate::storage::Storage;
 use crate::supervisor::Supervisor;
 
-/// How long a dropped index is kept. Some applications drop and create their index at each start.
+/// How long a dropped index is kept for reuse, because some applications drop and recreate their
+/// index at every startup.
 const KEPT: Duration = Duration::from_secs(60);
 /// Maximum number of dropped indexes that are kept.
 const MAX_KEPT: usize = 8;
-/// Delay after an error, and before an index that was too large or has failed begins again.
+/// How long background work on an index is paused after an error.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(300);
-/// Minimum time between two saves of a graph: if it is complete, and if it is still being built.
+/// Minimum interval between saves of a complete vector graph. `BUSY_SAVE_INTERVAL` applies while it
+/// is still being built.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// A graph is saved after at least so many changes, and one for each hundred documents.
+/// Minimum number of changes before a graph is saved again. A large index needs one change per
+/// hundred documents.
 const FEWEST_CHANGES: u64 = 1000;
 /// Minimum time between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the background thread remembers. Times are of the monotonic clock.
+/// The state of the background indexing thread. All timestamps come from the monotonic clock.
 #[derive(Default)]
 pub struct Upkeep {
     notes: BTreeMap<u128, Notes>,
     last_sweep: Option<Duration>,
-    /// When `follow` was first called, and the number of indexes then.
+    /// The time of the first call to `follow`, and the number of indexes at that time.
     start: Option<(Duration, usize)>,
     last_checkpoint: Duration,
     /// Whether the last checkpoint has failed. Only the first error is logged.
@@ -52,7 +55,8 @@ struct Notes {
 }
 
 impl Upkeep {
-    /// Begins the indexes of new definitions, and removes those that were dropped a while ago.
+    /// Creates indexes for new definitions, and removes indexes whose definitions were dropped a
+    /// while ago.
     pub fn follow<'d>(
         &mut self,
         indexer: &Indexer,
@@ -63,7 +67,8 @@ impl Upkeep {
         let defined: BTreeSet<_> =
             definitions.inspect(|it| _ = indexer.index(it)).map(|it| it.id).collect();
         let (start, saved) = *self.start.get_or_insert_with(|| (now, indexer.all().len()));
-        // A node may not know the definitions of its saved indexes yet.
+        // Keep restored indexes for a while after startup, because the node may not have received
+        // their definitions yet.
         if self.notes.is_empty()
             && defined.is_empty()
             && indexer.all().len() == saved
@@ -95,8 +100,8 @@ impl Upkeep {
         if all.len() < self.notes.len() {
             all.iter().for_each(|(_, index)| index.retry());
         }
-        // A small index may have grown beyond the limit. The largest one makes room for it.
-        // Not while a dropped index, or one that is being built, may give way instead.
+        // If a small index has pushed the total over the limit, evict the largest one. Wait if a
+        // dropped or unfinished index may free the memory instead.
         let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
             !index.status().is_building() && defined.contains(id)
         };
@@ -107,7 +112,8 @@ impl Upkeep {
             largest.try_evict(memory_limit);
         }
         self.notes.retain(|id, _| all.binary_search_by_key(id, |(known, _)| *known).is_ok());
-        // Not at the start, when a node may not know its definitions yet.
+        // Do not delete unused graph files right after startup, when the node may not know its
+        // definitions yet.
         if now - *self.last_sweep.get_or_insert(now) > RETRY_DELAY
             && !indexer.storage().is_stopped()
         {
@@ -116,14 +122,15 @@ impl Upkeep {
         }
     }
 
-    /// Does one step for each index. Returns whether there was work.
+    /// Performs one step of background work for each index. Returns whether there was anything to
+    /// do.
     pub fn work(
         &mut self,
         indexer: &Indexer,
         supervisor: &dyn Supervisor<'_>,
         now: Duration,
     ) -> bool {
-        // Searches and checkpoints report an error.
+        // A delivery error is ignored here, because searches and checkpoints report it.
         let _ = indexer.changes().deliver(supervisor.data());
         if now - self.last_checkpoint > CHECKPOINT_INTERVAL {
             self.checkpoint(indexer, supervisor.data());
@@ -136,7 +143,8 @@ impl Upkeep {
             let outcome = index.work(supervisor);
             if let Err(error) = &outcome {
                 notes.paused_until = now + ERROR_DELAY;
-                // An unreadable record stalls the index, and must not keep all clients away.
+                // An unreadable record stalls the index, so mark startup as complete rather than
+                // keep all clients waiting.
                 if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
                 {
                     indexer.note_started();

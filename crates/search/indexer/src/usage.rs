@@ -1,4 +1,5 @@
-//! The memory of indexes, and their backpressure on writers.
+//! Tracks the memory used by indexes, and applies backpressure to writers when indexing falls
+//! behind.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,26 +12,28 @@ use parking_lot::Mutex;
 use crate::changes::PendingMemory;
 use crate::key_memory::KeyMemory;
 
-/// Number of unread keys above which an index slows the writers of its keys.
+/// Number of pending keys above which an index throttles writes to the keys that it covers.
 const MAX_BACKLOG: usize = 4096;
-/// It also slows them if it needs longer than this for its unread keys.
+/// Estimated indexing lag above which an index throttles writes to the keys that it covers.
 const MAX_LAG: Duration = Duration::from_millis(500);
-/// Unless it is renewed, backpressure ends after a time between these. So a stalled index slows no writer.
+/// Minimum duration of backpressure. It expires after at most `LONGEST_SPAN` unless it is renewed,
+/// so a stalled index does not throttle writers.
 const SHORTEST_SPAN: Duration = Duration::from_millis(50);
 const LONGEST_SPAN: Duration = Duration::from_secs(1);
 
-/// The sums of all indexes.
+/// Resource usage summed over all indexes.
 #[derive(Default)]
 pub(crate) struct Totals {
-    /// In bytes.
+    /// The memory used by all indexes, in bytes.
     pub memory: AtomicUsize,
-    /// The part of it that buffers have.
+    /// The memory used by the write buffers of all indexes, in bytes. It is included in `memory`.
     buffers: AtomicUsize,
     pending_bytes: PendingMemory,
-    /// Held while a key is indexed that needs much memory.
+    /// Held while indexing a key that needs a lot of memory, so that only one is processed at a
+    /// time.
     large_keys: Mutex<()>,
     indexes: AtomicUsize,
-    /// Whether an index may have backpressure. Each write reads it.
+    /// Whether any index may be applying backpressure. Every write checks this flag.
     pub may_slow_writers: AtomicBool,
 }
 
@@ -40,9 +43,9 @@ pub(crate) struct Usage {
     memory: AtomicUsize,
     buffer: AtomicUsize,
     files: AtomicUsize,
-    /// In milliseconds of the monotonic clock.
+    /// The time at which backpressure ends, in milliseconds on the monotonic clock.
     slows_until: AtomicU64,
-    /// The moving mean of the time for one key.
+    /// A moving average of the time taken to index one key, in nanoseconds.
     nanos_per_key: AtomicU64,
 }
 
@@ -59,17 +62,18 @@ impl Usage {
         }
     }
 
-    /// In bytes.
+    /// Returns the memory used by this index, in bytes.
     pub fn memory(&self) -> usize {
         self.memory.load(Relaxed)
     }
 
-    /// The length of the files, in bytes.
+    /// Returns the total size of this index's files, in bytes.
     pub fn files(&self) -> usize {
         self.files.load(Relaxed)
     }
 
-    /// Notes the sizes of the index. `None` if it is about to be freed.
+    /// Updates the recorded memory and file sizes from `index`. Pass `None` if the index is about
+    /// to be freed.
     pub fn count(&self, index: Option<&Index>) {
         let set = |own: &AtomicUsize, total: &AtomicUsize, bytes: usize| {
             total.fetch_add(bytes.wrapping_sub(own.swap(bytes, Relaxed)), Relaxed);
@@ -79,22 +83,23 @@ impl Usage {
         self.files.store(index.map_or(0, Index::file_bytes), Relaxed);
     }
 
-    /// An equal part of `bytes` for each index.
+    /// Returns one index's share if `bytes` is split equally among all indexes.
     pub fn share(&self, bytes: usize) -> usize {
         bytes / self.totals.indexes.load(Relaxed)
     }
 
-    /// Memory of the buffers of all indexes, in bytes.
+    /// Returns the memory used by the write buffers of all indexes, in bytes.
     pub fn total_buffers(&self) -> usize {
         self.totals.buffers.load(Relaxed)
     }
 
-    /// Memory of all indexes, in bytes.
+    /// Returns the memory used by all indexes, in bytes.
     pub fn total_memory(&self) -> usize {
         self.totals.memory.load(Relaxed)
     }
 
-    /// Begins to measure the indexing of one key. `limit` is that of all indexes.
+    /// Starts measuring the memory used to index one key. `limit` is the memory limit for all
+    /// indexes.
     pub fn begin_key(&self, limit: usize) -> KeyMemory<'_> {
         KeyMemory::begin(limit, &self.totals.large_keys)
     }
@@ -103,31 +108,33 @@ impl Usage {
         Arc::clone(&self.totals.pending_bytes)
     }
 
-    /// Notes how long the indexing of a key has taken.
+    /// Records how long it took to index a key.
     pub fn note_key(&self, time: Duration) {
         let mean = self.nanos_per_key.load(Relaxed);
-        // One stall, or one huge value, says little about the next keys.
+        // Cap outliers, because a single stall or huge value says little about the following keys.
         let nanos = (time.as_nanos() as u64).min(8 * mean + 1_000_000);
         self.nanos_per_key.store((15 * mean + nanos) / 16, Relaxed);
     }
 
-    /// The time that so many keys take, if they are like the last ones.
+    /// Estimates the time needed to index `keys` keys, based on the recent average.
     pub fn time_for(&self, keys: usize) -> Duration {
         Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(keys as u64))
     }
 
-    /// Called while the index is catching up, with the number of keys that it has yet to read.
+    /// Applies backpressure if the backlog of `keys` unindexed keys is too large. Called repeatedly
+    /// while the index is catching up.
     pub fn note_backlog(&self, keys: usize, now: Duration) {
         let excess = self.time_for(keys).saturating_sub(MAX_LAG);
         if keys > MAX_BACKLOG || !excess.is_zero() {
-            // Nothing renews it during a flush, or a large value.
+            // Scale the duration with the lag, because backpressure is not renewed during a flush
+            // or while a large value is indexed.
             let until = now + excess.clamp(SHORTEST_SPAN, LONGEST_SPAN);
             self.slows_until.store(until.as_millis() as u64, Relaxed);
             self.totals.may_slow_writers.store(true, Relaxed);
         }
     }
 
-    /// The end of the backpressure, by the monotonic clock.
+    /// Returns the monotonic time until which writers are throttled.
     pub fn slows_until(&self) -> Duration {
         Duration::from_millis(self.slows_until.load(Relaxed))
     }
@@ -144,7 +151,8 @@ impl Drop for Usage {
 mod tests {
     use super::*;
 
-    /// How long writers wait for a backlog, after keys that have taken these microseconds.
+    /// Returns how long writers are throttled for `backlog` keys, given earlier per-key indexing
+    /// times in microseconds.
     fn delay(times: &[u64], backlog: usize) -> Duration {
         let usage = Usage::new(&Arc::default());
         times.iter().for_each(|time| usage.note_key(Duration::from_micros(*time)));

@@ -1,25 +1,27 @@
-//! Finds some sorted documents in the blocks of a term.
+//! Intersects a sorted batch of document numbers with the blocks of a term's posting list.
 
-/// A table pays if at least one in so many numbers is a document.
+/// A lookup table is worthwhile if the documents make up at least 1/n of the number range that they
+/// span.
 const DENSE: usize = 32;
-/// The length of tantivy's blocks.
+/// Number of documents in one of tantivy's posting blocks.
 const BLOCK: usize = 128;
 const ABSENT: u16 = u16::MAX;
 
 pub(crate) struct Batch<'d> {
     documents: &'d [u32],
-    /// What the numbers in blocks lack.
+    /// The offset that converts document numbers in posting blocks to those in `documents`.
     base: u32,
-    /// The place of the first document behind the blocks so far.
+    /// The index in `documents` of the first document after the blocks processed so far.
     next: usize,
-    /// The place of each number from the first document on, and a last one for all others. A comparison of
-    /// two dense lists would mispredict most of its branches.
+    /// Maps each document number, relative to the first, to its index in `documents`, with a final
+    /// entry for numbers out of range. The table avoids the branch mispredictions of merging two
+    /// dense lists.
     table: Vec<u16>,
     shared: [(u32, u32); BLOCK],
 }
 
 impl Batch<'_> {
-    /// For a term with so many `postings`.
+    /// Prepares to intersect `documents` with a posting list that has `postings` entries.
     pub fn new(documents: &[u32], base: u32, postings: usize) -> Batch<'_> {
         let mut table = Vec::new();
         if let [first, .., last] = documents
@@ -33,12 +35,13 @@ impl Batch<'_> {
         Batch { documents, base, next: 0, table, shared: [(0, 0); BLOCK] }
     }
 
-    /// The next document, as blocks number it.
+    /// Returns the next unprocessed document, relative to `base`.
     pub fn next(&self) -> Option<u32> {
         self.documents.get(self.next).map(|document| document - self.base)
     }
 
-    /// The places in the block and in the batch of the documents that both have. Blocks come in order.
+    /// Returns the `(index in block, index in batch)` of each document that is in both. Blocks must
+    /// be passed in ascending order.
     #[inline]
     pub fn shared_with(&mut self, block: &[u32]) -> &[(u32, u32)] {
         let Some(&last) = block.last() else { return &[] };

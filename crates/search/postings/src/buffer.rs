@@ -1,4 +1,5 @@
-//! The newest documents, in memory. Each can be found as soon as it is added.
+//! The in-memory buffer for the newest documents, in which each is searchable as soon as it is
+//! added.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,14 +13,15 @@ pub struct Buffer {
     documents: u32,
 }
 
-/// Most terms are short, and are compared as one integer.
+/// A term whose first bytes are stored inline, so that the common short terms can be compared as
+/// one integer.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Term {
-    /// Padded with zeros.
+    /// The first `INLINE` bytes of the term, padded with zeros.
     start: [u8; INLINE],
-    /// Of the part in `start`.
+    /// The number of bytes of `start` that belong to the term.
     length: u8,
-    /// All bytes of a longer term.
+    /// The complete term, if it does not fit in `start`.
     long: Option<Box<[u8]>>,
 }
 
@@ -57,9 +59,10 @@ impl PartialOrd for Term {
 /// The postings of a term.
 #[derive(Default)]
 pub(crate) struct List {
-    /// For each document: its number, the count of its positions, and these.
+    /// The flattened postings: each document's number, followed by its position count and its
+    /// positions.
     numbers: Vec<u32>,
-    /// Where the last document begins.
+    /// The index in `numbers` at which the last document's entry starts.
     last: u32,
     pub documents: u32,
 }
@@ -69,12 +72,13 @@ impl Buffer {
         self.documents
     }
 
-    /// Begins the next document, to which the other methods add.
+    /// Starts a new document, to which all subsequently added terms and values belong.
     pub fn begin_document(&mut self) {
         self.documents += 1;
     }
 
-    /// Adds an occurrence. Positions must not decrease. Returns whether the buffer lacked the term.
+    /// Adds an occurrence of `term` to the current document. Positions must not decrease. Returns
+    /// whether the term is new to the buffer.
     pub fn add_term(&mut self, term: &[u8], position: u32) -> bool {
         let list = self.terms.entry(term.into()).or_default();
         let is_new = list.documents == 0;
@@ -82,12 +86,13 @@ impl Buffer {
         is_new
     }
 
-    /// Adds a term without documents. Merges keep it as long as its [target](crate::Merge::target_of).
+    /// Adds a link, which is a term without postings. Merges keep it for as long as its
+    /// [target](crate::Merge::target_of) exists.
     pub fn add_link(&mut self, term: &[u8]) {
         self.terms.entry(term.into()).or_default();
     }
 
-    /// Appends to the value of the document, which is empty at first.
+    /// Appends `bytes` to the current document's value in `column`, which is initially empty.
     pub fn add_value(&mut self, column: usize, bytes: &[u8]) {
         if column >= self.columns.len() {
             self.columns.resize_with(column + 1, GrowingColumn::default);
@@ -111,7 +116,7 @@ impl List {
         self.numbers.get(self.last as usize).copied()
     }
 
-    /// Each document, with its positions.
+    /// Iterates over the documents that contain the term, each with the term's positions.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &[u32])> {
         let mut rest = &self.numbers[..];
         std::iter::from_fn(move || {

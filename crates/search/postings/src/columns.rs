@@ -1,4 +1,5 @@
-//! A value for each document, which takes no decoding.
+//! Columnar storage with one value per document, laid out so that values can be read without
+//! decoding.
 //!
 //! ```text
 //!  file     │ column │ column │ … │ for each: end of its values u32, its end u32 │ columns u32 │ documents u32 │
@@ -20,15 +21,15 @@ fn encode(number: usize) -> Number {
     u32::try_from(number).expect("a layer is far smaller than 4 GiB").to_le_bytes()
 }
 
-/// One column of one layer.
+/// A view of one column of a layer, which maps each document to a byte string.
 #[derive(Clone, Copy, Default)]
 pub struct Column<'l> {
     values: &'l [u8],
-    /// Later documents have empty values.
+    /// The end offset of each document's value. Documents beyond the last offset have empty values.
     ends: &'l [Number],
-    /// The length of each value if `ends` is empty.
+    /// The fixed length of every value, used when `ends` is empty.
     width: usize,
-    /// The number of the first document.
+    /// The document number of the first document in the layer.
     pub(crate) base: u32,
 }
 
@@ -42,7 +43,7 @@ impl<'l> Column<'l> {
         }
     }
 
-    /// Whether all values are empty.
+    /// Returns whether every value in the column is empty.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
@@ -66,7 +67,7 @@ impl GrowingColumn {
     }
 }
 
-/// Where the columns of a file are.
+/// The table at the end of a column file, which records the offsets of its columns.
 #[derive(Default)]
 pub(crate) struct ColumnTable {
     ends: Vec<[Number; 2]>,

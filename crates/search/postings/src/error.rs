@@ -1,4 +1,4 @@
-//! Why a segment cannot be read or written.
+//! Errors from reading or writing index segments.
 
 use std::path::PathBuf;
 
@@ -6,10 +6,11 @@ pub type Result<T> = std::result::Result<T, PostingsError>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PostingsError {
-    /// A file is missing, unreadable or changed. The documents must be indexed again.
+    /// A segment file is missing, unreadable or modified, so the documents must be reindexed.
     #[error("{} is corrupt: {detail}", path.display())]
     Corrupt { path: PathBuf, detail: String },
-    /// The layers are unchanged, and the merge can be repeated.
+    /// A new segment could not be written. The existing layers are unchanged, so the merge can be
+    /// retried.
     #[error("cannot write {}: {detail}", path.display())]
     NotWritten { path: PathBuf, detail: String },
     #[error("the merge was cancelled")]

@@ -1,19 +1,21 @@
-//! Finds similar words without visiting the others (Schulz and Mihov, "Fast string correction with
-//! Levenshtein automata", 2002).
+//! Fuzzy term matching that avoids scanning the whole dictionary (Schulz and Mihov, "Fast string
+//! correction with Levenshtein automata", 2002).
 
 use std::sync::OnceLock;
 
 use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
 use tantivy_fst::Automaton;
 
-/// An automaton for a longer word would take megabytes.
+/// Maximum length in bytes of a word for which an automaton is built. A longer word would need
+/// megabytes of memory.
 const LONGEST_WORD: usize = 48;
 
-/// Accepts the words within a Levenshtein distance.
+/// An automaton that accepts all words within a given Levenshtein distance of a query word.
 pub struct Fuzzy(DFA);
 
 impl Fuzzy {
-    /// `None` if building it would take long: for a long word, or a distance above 2.
+    /// Builds an automaton for `word`. Returns `None` if that would be too slow, because the word
+    /// is long or the distance exceeds 2.
     pub fn new(word: &str, distance: usize) -> Option<Fuzzy> {
         static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] =
             [const { OnceLock::new() }; 3];
@@ -24,7 +26,7 @@ impl Fuzzy {
     }
 }
 
-/// Accepts a prefix and a similar word behind it.
+/// An automaton that accepts an exact prefix followed by a fuzzy match of a word.
 pub(crate) struct Prefixed<'f> {
     pub prefix: &'f [u8],
     pub word: &'f Fuzzy,
@@ -39,7 +41,7 @@ impl Prefixed<'_> {
 }
 
 impl Automaton for Prefixed<'_> {
-    /// The number of bytes so far, and the state for the word.
+    /// The number of bytes consumed so far, and the state of the Levenshtein automaton.
     type State = (usize, u32);
 
     fn start(&self) -> (usize, u32) {

@@ -12,7 +12,7 @@ use crate::fuzzy::{Fuzzy, Prefixed};
 use crate::postings::Postings;
 use crate::segment::Segment;
 
-/// A buffer or a segment, whose documents are numbered from a base on.
+/// A read-only view of a buffer or a segment, with document numbers starting at a given base.
 #[derive(Clone, Copy)]
 pub struct Layer<'l> {
     source: Source<'l>,
@@ -75,7 +75,7 @@ impl<'l> Layer<'l> {
         })
     }
 
-    /// The terms from `first` on, in order.
+    /// Returns a cursor over the terms in ascending order, starting at `first`.
     pub fn terms_from(self, first: &[u8]) -> Result<Terms<'l>> {
         let stream = match self.source {
             Source::Buffer(it) => Stream::Buffer(it.terms.range(Term::from(first)..)),
@@ -86,7 +86,8 @@ impl<'l> Layer<'l> {
         Ok(Terms { stream, base: self.base })
     }
 
-    /// Number of terms from `first` on and before `end`, which is not less. It counts up to `most`.
+    /// Counts the terms in the range `first..end`, up to a limit of `most`. `end` must not be less
+    /// than `first`.
     pub fn count_between(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
         let segment = match self.source {
             Source::Buffer(it) => {
@@ -101,7 +102,8 @@ impl<'l> Layer<'l> {
         Ok(most.min(rank(end)? - rank(first)?))
     }
 
-    /// Shows each term that consists of `prefix` and a word that `word` accepts, until `show` returns false.
+    /// Calls `show` for each term that consists of `prefix` followed by a fuzzy match of `word`,
+    /// until `show` returns false.
     pub fn each_similar(
         self,
         prefix: &[u8],
@@ -129,7 +131,7 @@ fn stream_from<'l>(segment: &'l Segment, first: &[u8]) -> Result<TermStreamer<'l
     segment.reader.terms().range().ge(first).into_stream().map_err(|error| segment.fail(error))
 }
 
-/// The terms of a layer, in order.
+/// A cursor over the terms of a layer, in ascending order.
 pub struct Terms<'l> {
     stream: Stream<'l>,
     base: u32,
@@ -141,7 +143,7 @@ enum Stream<'l> {
 }
 
 impl<'l> Terms<'l> {
-    /// The next term, if it has this prefix.
+    /// Advances to the next term, and returns it with its postings if it starts with `prefix`.
     pub fn next_with(&mut self, prefix: &[u8]) -> Option<(&[u8], Postings<'l>)> {
         let next = match &mut self.stream {
             Stream::Buffer(terms) => {

@@ -1,4 +1,10 @@
-//! An inverted index in layers. It knows terms and values as bytes, and documents as numbers.
+//! A layered inverted index, which treats terms and values as bytes and documents as numbers.
+//!
+//! New documents must be searchable immediately, but compact index files are immutable. Documents
+//! are therefore added to an in-memory `Buffer`, which is later merged into a `Segment`, and
+//! segments are merged into larger ones. A `Layer` reads either kind. To find the documents that
+//! contain a word, the caller looks it up in every layer and skips the documents that are no longer
+//! current.
 //!
 //! ```text
 //!  document ─▶ Buffer, in memory ─ merge ─▶ Segment ─┬─ merge ─▶ a larger Segment
@@ -6,11 +12,12 @@
 //!  a Layer reads either one:    term ─▶ documents and positions      column, document ─▶ value
 //! ```
 //!
-//! The dictionary, the postings and the positions of a segment are tantivy's. The crate has no threads.
+//! Segments use tantivy's formats for the term dictionary, postings and positions. This crate
+//! starts no threads.
 //!
 //! # Invariants
-//! - A layer never loses or changes a document. Its owner knows which ones are current.
-//! - No byte of a file is used before its checksum has matched.
+//! - A layer never removes or modifies a document. Its owner tracks which documents are current.
+//! - No byte of a file is used before its checksum has been verified.
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
 mod batch;

@@ -1,5 +1,6 @@
-//! Opens tantivy's reader of postings on our files. The library offers it only as a part of an index in a
-//! directory, so this file provides one: with one field and one segment, whose other parts are empty.
+//! Opens tantivy's postings reader on this crate's segment files. Tantivy exposes the reader only
+//! through a complete index in a directory, so this module emulates one with a single field and a
+//! single segment whose other components are empty.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -18,7 +19,8 @@ use crate::files::{CheckedFile, EXTENSIONS};
 
 pub(crate) const FIELD: Field = Field::from_field_id(0);
 
-/// The empty parts, by their extensions.
+/// Empty placeholder files for the segment components that tantivy requires but this crate does not
+/// use, named by their extensions.
 static EMPTY: LazyLock<RamDirectory> =
     LazyLock::new(|| empty_parts().expect("writing to memory cannot fail"));
 
@@ -34,12 +36,13 @@ fn empty_parts() -> tantivy::Result<RamDirectory> {
     Ok(files)
 }
 
-/// Ends a file with the version of tantivy's format. The checksum in that footer is not used.
+/// Appends tantivy's file footer, which records the format version. The checksum in that footer is
+/// not used.
 pub(crate) fn write_footer(file: &mut impl Write) -> io::Result<()> {
     file.write_all(&EMPTY.atomic_read(Path::new("store")).map_err(io::Error::other)?)
 }
 
-/// `files` have the [`EXTENSIONS`].
+/// Opens tantivy's inverted index reader on `files`, which must be in the order of [`EXTENSIONS`].
 pub(crate) fn open(files: &[Arc<CheckedFile>]) -> tantivy::Result<Arc<InvertedIndexReader>> {
     let mut schema = Schema::builder();
     schema.add_text_field("terms", TEXT);
@@ -48,7 +51,7 @@ pub(crate) fn open(files: &[Arc<CheckedFile>]) -> tantivy::Result<Arc<InvertedIn
     SegmentReader::open(&index.new_segment())?.inverted_index(FIELD)
 }
 
-/// A read-only directory that ignores the library's metadata.
+/// A read-only tantivy directory that serves the files of one segment and discards metadata writes.
 #[derive(Clone, Debug)]
 struct OneSegment(Vec<Arc<CheckedFile>>);
 

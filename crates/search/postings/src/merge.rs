@@ -1,4 +1,4 @@
-//! Writes the current documents of adjacent layers as one segment. They keep their order.
+//! Merges the live documents of adjacent layers into one segment, preserving their order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,7 +17,7 @@ use crate::library::FIELD;
 use crate::postings::Postings;
 use crate::segment::Segment;
 
-/// The new number of a document that is left out.
+/// Sentinel used as the new number of a document that the merge drops.
 const DROPPED: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
@@ -27,16 +27,17 @@ pub enum Destination<'f> {
 }
 
 pub struct Merge<'m> {
-    /// Their documents are numbered without gaps.
+    /// The layers to merge, whose document numbers must be contiguous.
     pub layers: &'m [Layer<'m>],
     pub is_current: &'m dyn Fn(u32) -> bool,
-    /// The term for which a [link](crate::Buffer::add_link) exists.
+    /// Maps a [link](crate::Buffer::add_link) to the term that it refers to.
     pub target_of: fn(&[u8]) -> Vec<u8>,
     pub is_cancelled: &'m dyn Fn() -> bool,
 }
 
 impl Merge<'_> {
-    /// `None` if no document is current. The files are not synced.
+    /// Writes the merged segment without syncing its files. Returns `None` if no live documents
+    /// remain.
     pub fn write(&self, destination: Destination<'_>) -> Result<Option<Segment>> {
         let mut numbers = Vec::new();
         let mut documents = 0;
@@ -79,7 +80,7 @@ impl From<PostingsError> for io::Error {
 struct Writer<'m> {
     merge: &'m Merge<'m>,
     base: u32,
-    /// The new number of each document from `base` on.
+    /// The new number of each input document, indexed by its old number minus `base`.
     numbers: Vec<u32>,
     documents: u32,
 }
@@ -91,7 +92,8 @@ impl Writer<'_> {
         let bytes: usize = self.merge.segments().map(Segment::bytes).sum();
         let bytes = bytes as u64 * u64::from(self.documents) / self.numbers.len() as u64;
         let claim = folder.map(|folder| folder.claim_new(bytes)).transpose()?;
-        // Bytes that have changed since their first check must not get a new checksum.
+        // Verify the inputs again, so that bytes corrupted since their first check are not given a
+        // fresh, valid checksum.
         self.merge.segments().try_for_each(|segment| segment.verify(0..usize::MAX))?;
 
         let [a, b, c, d] =
@@ -125,7 +127,8 @@ impl Writer<'_> {
     }
 
     fn write_terms(&self, mut output: Output<'_, '_>) -> io::Result<()> {
-        // The next term of each layer, and its postings.
+        // Perform a k-way merge: `queue` holds the next term of each layer, and `streams` holds its
+        // postings.
         let mut queue = BinaryHeap::new();
         let mut streams = Vec::new();
         for layer in self.merge.layers {
@@ -166,7 +169,7 @@ impl Writer<'_> {
         output.close()
     }
 
-    /// Whether a current document has the term, or its target.
+    /// Returns whether any live document contains the term or, if it is a link, its target.
     fn is_needed(&self, layer: Layer<'_>, term: &[u8], postings: &Postings<'_>) -> Result<bool> {
         let dropped = self.numbers.len() - self.documents as usize;
         if dropped == 0 || postings.count() > dropped {

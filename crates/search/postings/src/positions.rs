@@ -1,43 +1,45 @@
-//! Where some documents have a term, or one of several terms.
+//! Collects the positions at which one or more terms occur in a batch of documents.
 
 use tantivy::positions::PositionReader;
 
-/// So many positions of a document are handled without a branch. Few documents have more.
+/// Number of positions per document that the branch-free fast path handles. Few documents have
+/// more.
 const WINDOW: usize = 4;
-/// The positions of a block are decoded together if it has at most so many for each wanted document.
+/// A block's positions are decoded in bulk if it contains at most this many per requested document.
 const DECODED_TOGETHER: usize = 64;
 
 #[derive(Default)]
 pub struct Positions {
-    /// Sorted for each document.
+    /// The positions of all documents, concatenated and sorted within each document.
     all: Vec<u32>,
     documents: Vec<Span>,
-    /// Buffers for one block: where the positions of each document begin, and the sums of their gaps.
+    /// Scratch buffer with the offset of each document's positions in the current block. `sums`
+    /// holds the prefix sums of the position deltas.
     starts: Vec<u32>,
     sums: Vec<u32>,
 }
 
 #[derive(Clone, Copy)]
 struct Span {
-    /// That of the document in its batch.
+    /// The index of the document within its batch.
     place: u32,
     start: u32,
     count: u32,
 }
 
 impl Positions {
-    /// Number of positions in all documents.
+    /// Returns the total number of positions across all documents.
     pub fn count(&self) -> usize {
         self.all.len()
     }
 
-    /// Joins the lists that several terms have added for the same document.
+    /// Merges the position lists that different terms have added for the same document.
     pub fn unite(&mut self) {
         if self.documents.is_sorted_by(|one, next| one.place < next.place) {
             return;
         }
         let Positions { all, mut documents, .. } = std::mem::take(self);
-        // The stable sort merges the sorted runs of the terms.
+        // Use the stable sort, which efficiently merges the sorted runs that the terms have added.
         documents.sort_by_key(|span| span.place);
         let mut united = Vec::new();
         for spans in documents.chunk_by(|one, next| one.place == next.place) {
@@ -50,7 +52,7 @@ impl Positions {
         }
     }
 
-    /// Those of the nth document that has any.
+    /// Returns the positions in the nth matching document, or an empty slice if there is none.
     #[inline]
     pub fn nth(&self, number: usize) -> &[u32] {
         self.documents
@@ -58,7 +60,8 @@ impl Positions {
             .map_or(&[], |it| &self.all[it.start as usize..][..it.count as usize])
     }
 
-    /// For each document, a word that has at least the bit `position % 64` of each of its positions.
+    /// Returns a 64-bit signature for each document, in which bit `position % 64` is set for each
+    /// of its positions.
     #[inline]
     pub fn signatures(&self) -> impl Iterator<Item = u64> {
         self.documents.iter().map(|span| {
@@ -83,8 +86,9 @@ impl Positions {
         self.all.extend(positions);
     }
 
-    /// Adds the `wanted` documents of a block, by their places in it and in their batch. `counts` are the
-    /// frequencies of all its documents, and `offset` is the sum of all earlier ones.
+    /// Adds the positions of the `wanted` documents in a block, given as
+    /// `(index in block, index in batch)`. `counts` holds the term frequencies of all documents in
+    /// the block, and `offset` is the number of positions in earlier blocks.
     pub(crate) fn add_block(
         &mut self,
         reader: &mut PositionReader,
@@ -127,7 +131,7 @@ impl Positions {
     }
 }
 
-/// Adds all earlier numbers to each.
+/// Replaces each number with its inclusive prefix sum.
 fn accumulate(numbers: &mut [u32]) {
     let mut sum = 0_u32;
     for number in numbers {

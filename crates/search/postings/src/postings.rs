@@ -1,4 +1,4 @@
-//! The documents of one term in one layer, in ascending order.
+//! Reads a posting list: the documents of one layer that contain a term, in ascending order.
 
 use std::cell::Cell;
 
@@ -16,10 +16,11 @@ use crate::segment::Segment;
 pub struct Postings<'l> {
     source: Source<'l>,
     base: u32,
-    /// No document is between these two. So a rare term is not opened for each batch.
+    /// An exclusive range of document numbers known not to contain the term, which avoids reopening
+    /// a rare term's postings for every batch.
     gap: Cell<(u32, u32)>,
-    /// Where the next batch of positions continues: the lowest number that a block can have, and the count of
-    /// the positions before that block.
+    /// The block at which reading positions resumes for the next batch, as its lowest possible
+    /// document number and the number of positions before it.
     last_block: Cell<(u32, u64)>,
 }
 
@@ -48,7 +49,7 @@ impl<'l> Postings<'l> {
         }
     }
 
-    /// Number of documents.
+    /// Returns the number of documents that contain the term.
     pub fn count(&self) -> usize {
         match &self.source {
             Source::Buffered(list) => list.documents as usize,
@@ -80,7 +81,7 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
-    /// Shows each document with its positions. `positions` is a buffer for them.
+    /// Calls `show` with each document and its positions. `positions` is used as a scratch buffer.
     pub(crate) fn each_with_positions(
         &self,
         positions: &mut Vec<u32>,
@@ -102,14 +103,16 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
-    /// False if an earlier read has shown that none of these sorted documents has the term.
+    /// Returns false if an earlier read has shown that none of the sorted `documents` contains the
+    /// term.
     #[inline]
     pub fn may_have(&self, documents: &[u32]) -> bool {
         let (before, behind) = self.gap.get();
         documents.first() <= Some(&before) || documents.last() >= Some(&behind)
     }
 
-    /// `blocks` is not past the block that would have the last of `documents`.
+    /// Records the gap between the last of `documents` and the next posting. `blocks` must not have
+    /// advanced past the block that would contain that document.
     fn note_gap_behind(&self, documents: &[u32], blocks: &mut BlockSegmentPostings) {
         if let Some(&last) = documents.last() {
             let next = blocks.seek(last + 1 - self.base);
@@ -117,8 +120,8 @@ impl<'l> Postings<'l> {
         }
     }
 
-    /// For each of `documents` that has the term, shows its place among them and the number of
-    /// occurrences. They are sorted, and belong to the layer.
+    /// Calls `show` with the index and term frequency of each of `documents` that contains the
+    /// term. The documents must be sorted and belong to this layer.
     #[inline]
     pub fn frequencies(&self, documents: &[u32], mut show: impl FnMut(usize, u32)) -> Result<()> {
         let (segment, info) = match &self.source {
@@ -139,7 +142,8 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
-    /// As [`frequencies`](Postings::frequencies), but adds the positions to `found`.
+    /// Adds the term's positions in `documents` to `found`. The documents must meet the same
+    /// requirements as for [`frequencies`](Postings::frequencies).
     pub fn positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
         let (segment, info) = match &self.source {
             Source::Stored(segment, info) => (segment, info),

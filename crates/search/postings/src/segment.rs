@@ -1,4 +1,4 @@
-//! Documents in files that never change.
+//! Segments, which store indexed documents in immutable files.
 
 use std::fmt::Display;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use crate::error::{PostingsError, Result};
 use crate::files::{CheckedFile, Claim, EXTENSIONS, Folder, SegmentName};
 use crate::library;
 
-/// The places of these files in [`EXTENSIONS`].
+/// The index of the positions file in [`EXTENSIONS`].
 const POSITIONS: usize = 2;
 const COLUMNS: usize = 3;
 
@@ -25,14 +25,15 @@ pub struct Segment {
     pub(crate) reader: Arc<InvertedIndexReader>,
     files: Vec<Arc<CheckedFile>>,
     table: ColumnTable,
-    /// `None` if the files are in memory.
+    /// Protects the segment's files from deletion. `None` for an in-memory segment.
     claim: Option<Claim>,
     is_synced: AtomicBool,
     memory: usize,
 }
 
 impl Segment {
-    /// Opens a segment that was [synced](Segment::sync). Of its files, this reads only the dictionary.
+    /// Opens a segment that was previously [synced](Segment::sync). Only the term dictionary is
+    /// read up front.
     pub fn open(folder: &Arc<Folder>, name: SegmentName) -> Result<Segment> {
         Ok(Segment { is_synced: true.into(), ..Segment::of_claim(folder.claim(name))? })
     }
@@ -58,7 +59,7 @@ impl Segment {
         })
     }
 
-    /// `None` if the segment is in memory.
+    /// Returns the segment's name on disk, or `None` for an in-memory segment.
     pub fn name(&self) -> Option<SegmentName> {
         self.claim.as_ref().map(|claim| claim.name)
     }
@@ -71,12 +72,12 @@ impl Segment {
         self.reader.terms().num_terms()
     }
 
-    /// The length of its files.
+    /// Returns the total size of the segment's files, in bytes.
     pub fn bytes(&self) -> usize {
         self.files.iter().map(|file| file.length()).sum()
     }
 
-    /// Its heap memory, in bytes.
+    /// Returns the heap memory used by the segment, in bytes.
     pub fn memory(&self) -> usize {
         self.memory
     }
@@ -90,7 +91,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Checks a range of its [bytes](Segment::bytes) again.
+    /// Verifies the checksums of a range of the segment's [bytes](Segment::bytes), even if they
+    /// were verified before.
     pub fn verify(&self, mut range: Range<usize>) -> Result<()> {
         for file in &self.files {
             file.verify(range.clone())?;
@@ -100,7 +102,8 @@ impl Segment {
         Ok(())
     }
 
-    /// The first error of a read. Results of reads are valid only if this is `None` afterwards.
+    /// Returns the first corruption that any read encountered. The result of a read is valid only
+    /// if this returns `None` afterwards.
     pub fn corruption(&self) -> Option<PostingsError> {
         self.files.iter().find_map(|file| file.corruption())
     }
@@ -111,7 +114,8 @@ impl Segment {
     }
 
     pub(crate) fn positions(&self, term: &TermInfo) -> Result<PositionReader> {
-        // The only field begins its file.
+        // The range needs no adjustment, because the segment's only field starts at the beginning
+        // of the file.
         let bytes = self.files[POSITIONS].read_bytes(term.positions_range.clone());
         bytes.and_then(PositionReader::open).map_err(|error| self.fail(error))
     }
@@ -125,7 +129,8 @@ impl Segment {
     }
 }
 
-/// An error of the library does not name its file.
+/// Returns the corruption recorded by any of `files`. If there is none, blames the first file,
+/// because tantivy's errors do not identify one.
 fn fail(files: &[Arc<CheckedFile>], detail: impl Display) -> PostingsError {
     files.iter().find_map(|file| file.corruption()).unwrap_or_else(|| files[0].fail(detail))
 }

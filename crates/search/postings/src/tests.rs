@@ -1,4 +1,5 @@
-//! Segments answer as their buffers did, or report corruption.
+//! Tests that segments return the same data as the buffers they were built from, or else report
+//! corruption.
 #![allow(clippy::disallowed_methods, reason = "the tests change files from outside")]
 
 use std::fs;
@@ -8,7 +9,8 @@ use aryavarth::disk::OsDisk;
 
 use crate::*;
 
-/// The term `n` is in each nth document, so that some lists have several blocks.
+/// Builds a buffer in which term `n` occurs in every nth document, so that some posting lists span
+/// several blocks.
 fn buffer(documents: impl Iterator<Item = u32>) -> Buffer {
     let mut buffer = Buffer::default();
     for document in documents {
@@ -35,7 +37,7 @@ fn merge(
     merge.write(to).map(Option::unwrap)
 }
 
-/// All that can be read of a layer.
+/// Dumps everything that can be read from a layer as text, for comparison.
 fn content(layer: Layer<'_>) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     let mut terms = layer.terms_from(b"")?;

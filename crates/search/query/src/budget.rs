@@ -1,49 +1,55 @@
-//! What a search needs of its caller: the content of keys, memory and time.
+//! The interfaces through which a search reads keys, and through which its caller limits its memory
+//! and running time.
 
 use std::cmp::Ordering;
 
 use crate::document::Content;
 use crate::error::Result;
 
-/// Units of work between two checks of the time. A unit takes up to a microsecond.
+/// Number of work units between timeout checks. One unit represents up to a microsecond of work.
 pub const CHECK_INTERVAL: usize = 1000;
 /// Number of bytes that one unit of work copies or compares.
 pub const BYTES_OF_UNIT: usize = 256;
-/// Maximum weight of the items that are sorted between two checks.
+/// Maximum number of work units in a slice that is sorted directly, without being split to allow
+/// budget checks.
 const SORTED_AT_ONCE: usize = 4096;
 
-/// The fields of a hash that are needed. A JSON document is always read whole.
+/// Selects which fields of a hash to read. A JSON document is always read in full.
 #[derive(Clone, Copy, Debug)]
 pub enum Wanted<'a> {
     All,
     Fields(&'a [&'a [u8]]),
 }
 
-/// Limits the memory of a search, or of the indexing of one key. The caller measures that memory.
+/// Limits the memory used by a search or by indexing one key. The implementor is responsible for
+/// measuring that memory.
 pub trait Memory {
-    /// Fails unless there is room for all that the work has allocated, and for `bytes` that it allocates
-    /// next. After a failure, each later call fails too.
+    /// Checks that the memory allocated so far, plus `bytes` that are about to be allocated, fits
+    /// within the limit. Once a call has failed, all later calls fail too.
     fn reserve(&self, bytes: usize) -> Result<()>;
 
-    /// Counts units of work, wherever a client chooses their number. Checks the memory, and in a search also the
-    /// time, once in [`CHECK_INTERVAL`] units. After a failure, each later call fails too.
+    /// Charges units of work, and must be called wherever a client controls the amount. Every
+    /// [`CHECK_INTERVAL`] units, it checks the memory limit and, for a search, the timeout. Once a
+    /// call has failed, all later calls fail too.
     fn spend(&self, _units: usize) -> Result<()> {
         self.reserve(0)
     }
 }
 
 pub trait Host: Memory {
-    /// The content of a key at the moment that the index shows.
+    /// Reads the content of a key as of the snapshot that the index reflects.
     fn read(&self, key: &[u8], wanted: Wanted<'_>) -> Result<Option<Content>>;
 
-    /// Announces reads, so that the disk can do them at the same time.
+    /// Prefetches keys that are about to be read, so that their disk reads can run concurrently.
     fn fetch(&self, _keys: &[&[u8]], _wanted: Wanted<'_>) {}
 
-    /// Fails if the search must end, as after its timeout, or for lack of memory.
+    /// Fails if the search must be aborted, for example because it has timed out or run out of
+    /// memory.
     fn check(&self) -> Result<()>;
 }
 
-/// A stable sort that `memory` can end. `weight` is the units of work that one comparison takes, on average.
+/// Performs a stable sort that is aborted if the budget in `memory` runs out. `weight` is the
+/// average number of work units per comparison.
 pub fn sort<T>(
     items: &mut [T],
     weight: usize,
@@ -52,7 +58,8 @@ pub fn sort<T>(
 ) -> Result<()> {
     let units = items.len() * weight;
     if items.len() > 2 && units > SORTED_AT_ONCE {
-        // The standard sort merges two sorted halves in one pass.
+        // Sort the halves separately. The standard library's sort then merges them in a single
+        // pass.
         let (first, second) = items.split_at_mut(items.len() / 2);
         sort(first, weight, memory, compare)?;
         sort(second, weight, memory, compare)?;
@@ -62,7 +69,8 @@ pub fn sort<T>(
     Ok(())
 }
 
-/// The weight for a [`sort`] of items of which a comparison reads these bytes.
+/// Returns the `weight` argument for [`sort`], given the number of bytes that a comparison reads
+/// from each item.
 pub fn weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
     let count = bytes.len().max(1);
     1 + bytes.sum::<usize>() / count / BYTES_OF_UNIT

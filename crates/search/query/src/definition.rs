@@ -1,4 +1,4 @@
-//! The definition of an index: an entry of the catalog whose schema is valid.
+//! A search index definition: a catalog entry together with its parsed and validated schema.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,9 +13,10 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::schema::FieldKind;
 use crate::{Schema, SearchError};
 
-/// Maximum length of a name or an alias, in bytes.
+/// Maximum length of an index name or alias, in bytes.
 const LONGEST_NAME: usize = 1024;
-/// Maximum length of a definition, in bytes. A worker parses it.
+/// Maximum length of an index definition in bytes, which bounds the time that a worker spends
+/// parsing it.
 const MAX_BYTES: usize = 64 << 10;
 
 #[derive(Clone)]
@@ -25,7 +26,7 @@ pub struct Definition {
     /// The arguments of `FT.CREATE` after the name.
     pub words: OwnedRequest,
     pub schema: Arc<Schema>,
-    /// A hash of the name and the words.
+    /// A hash of the index name and the `FT.CREATE` arguments, which identifies this definition.
     pub id: u128,
 }
 
@@ -36,14 +37,17 @@ impl fmt::Debug for Definition {
 }
 
 impl Definition {
+    /// Creates a definition from an index name and the remaining arguments of `FT.CREATE`.
+    ///
     /// # Errors
-    /// If the words are no valid schema, or the name is too long.
+    /// Fails if the arguments are not a valid schema, or the name is too long.
     pub fn new(name: &[u8], words: OwnedRequest) -> Result<Definition, SearchError> {
         Definition::check_name(name)?;
         Definition::check_length(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
-            // Each node creates empty graphs, outside of contained work.
+            // Try creating each empty vector index here, where a panic is caught, because every
+            // node later does so without that protection.
             for field in &schema.fields {
                 if let FieldKind::Vector(vector) = field.kind {
                     VectorIndex::new(vector.shape);
@@ -56,23 +60,28 @@ impl Definition {
         Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
     }
 
+    /// Validates the length of an index name or alias.
+    ///
     /// # Errors
-    /// If a name or an alias is too long.
+    /// Fails if the name is too long.
     pub fn check_name(name: &[u8]) -> Result<(), SearchError> {
         let error =
             SearchError::Limit { what: "bytes in the name of an index", most: LONGEST_NAME };
         if name.len() > LONGEST_NAME { Err(error) } else { Ok(()) }
     }
 
+    /// Validates the total size of the arguments of an index definition.
+    ///
     /// # Errors
-    /// If the words are too long for a definition.
+    /// Fails if the arguments exceed the size limit.
     pub fn check_length(words: Args<'_>) -> Result<(), SearchError> {
         let error =
             SearchError::Limit { what: "bytes in the definition of an index", most: MAX_BYTES };
         if words.bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
     }
 
-    /// A hash of the name and the prefixes, which decide who may read the index. `FT.ALTER` keeps it.
+    /// Returns a hash of the index name and key prefixes, which determine who may read the index.
+    /// `FT.ALTER` does not change it.
     pub fn scope(&self) -> u128 {
         let prefixes = self.schema.prefixes.iter().map(Vec::as_slice);
         hash([&*self.name].into_iter().chain(prefixes))
@@ -83,8 +92,10 @@ impl Definition {
         IndexEntry { name: self.name.clone(), aliases: self.aliases.clone(), words }
     }
 
+    /// Creates a definition from a stored catalog entry.
+    ///
     /// # Errors
-    /// As [`new`](Definition::new), or if an alias is too long.
+    /// Fails for the same reasons as [`new`](Definition::new), or if an alias is too long.
     pub fn of_entry(entry: &IndexEntry) -> Result<Definition, SearchError> {
         entry.aliases.iter().try_for_each(|alias| Definition::check_name(alias))?;
         let words = OwnedRequest::of(entry.words.iter().map(Vec::as_slice));

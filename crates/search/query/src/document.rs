@@ -1,4 +1,4 @@
-//! Turns the content of a key into the values of the fields of a schema.
+//! Extracts the values of a schema's fields from a hash or JSON document.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
@@ -14,83 +14,88 @@ use crate::term_list::TermList;
 use crate::text::{self, Language, lower_case};
 use crate::words::parse_number;
 
-/// Maximum length of all indexed values of a key, in bytes. No search runs while a key is indexed, and
-/// many fields can have the same value.
+/// Maximum total size of the indexed values of one key, in bytes. The limit is needed because
+/// searches wait while a key is indexed, and many fields can index the same value.
 const MAX_INDEXED: usize = 16 << 20;
-/// By how many bytes the matches of a path may be longer than their document.
+/// Maximum number of bytes by which the matches of a JSON path may exceed the size of their
+/// document.
 const MAX_REPEATED: usize = 16 << 20;
 /// Maximum memory of a parsed JSON document, in bytes.
 const LARGEST_TREE: usize = 256 << 20;
-/// Up to this length in bytes, the tree of a document takes less than 2 MiB, and is measured afterwards.
+/// JSON documents up to this many bytes need less than 2 MiB when parsed, so their memory is not
+/// checked until after parsing.
 const SHORT_DOCUMENT: usize = 8 << 10;
-/// The steps that the paths in a document may take: so many, and some more for each byte.
+/// Base number of evaluation steps allowed for all JSON paths in one document. Each byte of the
+/// document adds `STEPS_OF_BYTE` more.
 const FREE_STEPS: usize = 1_000_000;
 const STEPS_OF_BYTE: usize = 16;
-/// A float has each integer below this.
+/// Every integer below this bound is exactly representable as an `f64`.
 const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 
-/// Why a document does not fit its schema.
+/// The result of extracting values. The error explains why the document does not fit the schema.
 type Extracted<T> = Result<T, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
-    /// The text of the document.
+    /// A JSON document in serialized form.
     Json(Vec<u8>),
 }
 
-/// A key as the store has it.
+/// The content and metadata of a key, as read from the store for indexing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// `None` if it is too large to be copied.
+    /// The content of the key, or `None` if it is too large to copy.
     pub content: Option<Content>,
-    /// Of results with the same rank, the one with the lower number is first.
+    /// Breaks ties between search results of equal rank. Lower numbers come first.
     pub order: u64,
-    /// When the key or one of its fields expires next. The key must be read again then.
+    /// The next time at which the key or one of its fields expires, after which the key must be
+    /// reindexed.
     pub deadline: Option<u64>,
     /// The hash slot of the key.
     pub slot: u16,
 }
 
-/// The values of one field.
+/// The values extracted from a document for one schema field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Values {
     Missing,
-    /// The words of each text, or a list with the tags.
+    /// One list of words per value of a text field, or a single list with the tags of a tag field.
     Terms(Vec<TermList>),
     Numbers(Vec<f64>),
     Points(Vec<Point>),
     Vectors(Vec<Vec<f32>>),
 }
 
-/// All that an index keeps of a key.
+/// The indexable form of a key, containing everything that an index stores about it.
 #[derive(Clone, Debug)]
 pub struct Document {
-    /// For each field: its values, and the text by which it is sorted if it is `SORTABLE`.
+    /// The values of each schema field, together with its text sort key if the field is `SORTABLE`.
     pub fields: Vec<(Values, Option<Vec<u8>>)>,
-    /// The sortable texts and tags for which a request gets another value than their sort key.
+    /// The sortable text and tag fields whose sort key differs from the value that is returned to
+    /// clients.
     pub inexact: Vec<FieldNumber>,
     pub language: Language,
     pub score: f64,
 }
 
-/// How a value of a JSON document is returned.
+/// Determines how the matches of a JSON path are returned to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonForm {
-    /// The first match. A string has no quotes.
+    /// Only the first match is returned, and a string is not quoted.
     First,
-    /// An array of all matches, from dialect 3 on.
+    /// All matches are returned as a JSON array. Used by dialect 3 and later.
     All,
 }
 
-/// A content whose JSON is parsed when a path needs it.
+/// Reads field values from the content of a key, parsing JSON lazily when a path first needs it.
 pub struct Opened<'m> {
     pub content: Content,
     parsed: OnceCell<Extracted<Json>>,
-    /// What is left for all paths in this document.
+    /// The remaining budget of evaluation steps, shared by all JSON paths in this document.
     steps: Cell<usize>,
     memory: &'m dyn Memory,
-    /// Why a path could not be followed, so that a value is missing.
+    /// The first error from evaluating a JSON path, which caused a value to be reported as missing.
     pub failure: OnceCell<String>,
 }
 
@@ -136,14 +141,16 @@ impl<'m> Opened<'m> {
             let mut budget = Budget::new(&mut grant).with_steps_left(self.steps.get());
             let found = path.select_within(root, &mut budget);
             let left = budget.steps_left();
-            // A short path asks for no time, but a request can have many.
+            // Charge for the steps used, because a short path never triggers a time check but a
+            // request can contain many such paths.
             self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
             found.map_err(|error| error.to_string())
         });
         matches.inspect_err(|why| _ = self.failure.set(why.clone()))
     }
 
-    /// The text of an array with these matches. A path can match a large value many times.
+    /// Serializes `matches` as a JSON array. The size is limited, because a path can match the same
+    /// large value many times.
     fn list(&self, matches: &[&Json]) -> Option<String> {
         let whole = if let Content::Json(text) = &self.content { text.len() } else { 0 };
         let mut list = "[".to_owned();
@@ -156,7 +163,8 @@ impl<'m> Opened<'m> {
         Some(list + "]")
     }
 
-    /// The value that clients get. `None` if the document has none.
+    /// Returns the selected value in the form sent to clients, or `None` if the document has no
+    /// such value.
     pub fn value(&self, selector: &Selector, form: JsonForm) -> Option<Value> {
         if let (Content::Json(text), b"$") = (&self.content, &*selector.text) {
             let list = || [b"[", &**text, b"]"].concat();
@@ -175,7 +183,8 @@ impl<'m> Opened<'m> {
         Some(Value::Json((value_of(item).operand().clone(), self.list(&matches)?.into()).into()))
     }
 
-    /// The texts, tags, numbers or places of a field. `None` if the document lacks the field.
+    /// Returns the raw values of a text, tag, numeric or geo field, or `None` if the document lacks
+    /// the field.
     fn scalars(&self, field: &Field, length: &mut Length<'_>) -> Extracted<Option<Vec<Vec<u8>>>> {
         if let Some(value) = self.field(&field.selector) {
             length.add(value.len())?;
@@ -206,7 +215,7 @@ impl<'m> Opened<'m> {
         Ok((!matches.is_empty()).then_some(scalars))
     }
 
-    /// `None` if the document lacks the field.
+    /// Returns the vectors of a vector field, or `None` if the document lacks the field.
     pub fn vectors(
         &self,
         selector: &Selector,
@@ -234,7 +243,8 @@ impl<'m> Opened<'m> {
     }
 }
 
-/// A number is shown with all its digits. An integer that a float would round stays a text.
+/// Converts JSON to a row value, preserving all digits of numbers. An integer that an `f64` would
+/// round is kept as text.
 fn value_of(json: &Json) -> Value {
     let text = match json {
         Json::Null => return Value::Null,
@@ -255,14 +265,14 @@ impl From<SearchError> for String {
     }
 }
 
-/// The length of the values of a key so far.
+/// Tracks the total size of the values extracted from one key.
 struct Length<'m> {
     bytes: usize,
     memory: &'m dyn Memory,
 }
 
 impl Length<'_> {
-    /// Counts a value, and checks that there is memory for a copy.
+    /// Adds a value's size to the total, and checks that there is enough memory to copy the value.
     fn add(&mut self, bytes: usize) -> Extracted<()> {
         self.bytes += bytes;
         match self.bytes > MAX_INDEXED {
@@ -273,14 +283,14 @@ impl Length<'_> {
 }
 
 impl Schema {
-    /// Whether searches of an index with this schema can find a key.
+    /// Returns whether an index with this schema would accept the content of the key.
     pub fn indexes(&self, key: &[u8], stored: Stored, memory: &dyn Memory) -> bool {
         matches!(Document::of_content(self, key, stored.content, memory), Ok(Some(_)))
     }
 }
 
 impl Document {
-    /// As [`of`](Document::of), for the content of a [`Stored`] key.
+    /// Extracts a document like [`of`](Document::of), but from the content of a [`Stored`] key.
     pub fn of_content(
         schema: &Schema,
         key: &[u8],
@@ -289,12 +299,14 @@ impl Document {
     ) -> Extracted<Option<Document>> {
         let content = content.ok_or_else(|| "the key is too large".to_owned());
         let document = content.and_then(|it| Document::of(schema, key, &Opened::new(it, memory)));
-        // A refusal may look like a missing value, or like a filter that is false.
+        // Check the memory limit again, because hitting it earlier may have looked like a missing
+        // value or a false filter.
         memory.reserve(0)?;
         document
     }
 
-    /// `None` if the filter of the schema leaves the key out.
+    /// Extracts the schema's fields from a key. Returns `None` if the schema's filter excludes the
+    /// key.
     pub fn of(schema: &Schema, key: &[u8], opened: &Opened<'_>) -> Extracted<Option<Document>> {
         let memory = opened.memory;
         if let Some((_, filter)) = &schema.filter {
@@ -379,7 +391,7 @@ fn extract(
     Ok((values, sort_key))
 }
 
-/// A tag as the index of a field has it.
+/// Normalizes a tag for indexing by lowercasing it, unless the field is case-sensitive.
 pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
     if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
 }

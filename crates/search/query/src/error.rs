@@ -1,8 +1,9 @@
-//! Errors, with the texts by which clients of Redis recognize them.
+//! Search errors. Their messages match those of Redis, because clients recognize errors by their
+//! text.
 
 pub type Result<T> = std::result::Result<T, SearchError>;
 
-/// Maximum length of a client's word in a message, in bytes.
+/// Maximum number of bytes of a client's argument to quote in an error message.
 const QUOTED: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -10,12 +11,12 @@ pub enum SearchError {
     /// A query or an expression is malformed.
     #[error("Syntax error at offset {offset} near {near}")]
     Syntax { offset: usize, near: String },
-    /// An argument is wrong. The text says which.
+    /// An argument is invalid, as described by the message.
     #[error("{0}")]
     Invalid(String),
     #[error("Duplicate field in schema - {0}")]
     DuplicateField(String),
-    /// Redis has this option.
+    /// The request uses an option that Redis supports but this server does not.
     #[error("ERR {0} is not supported")]
     Unsupported(String),
     /// The request exceeds a fixed limit.
@@ -26,7 +27,7 @@ pub enum SearchError {
     /// The parser has panicked on a definition.
     #[error("{}", aryavarth_base::containment::Panicked)]
     Panicked,
-    /// The [`Host`](crate::Host) has ended the search. The text begins with a code.
+    /// The [`Host`](crate::Host) aborted the search. The message starts with an error code.
     #[error("{0}")]
     Host(String),
 }
@@ -52,7 +53,7 @@ pub(crate) fn limit(count: usize, most: usize, what: &'static str) -> Result<()>
     if count > most { Err(SearchError::Limit { what, most }) } else { Ok(()) }
 }
 
-/// The start of a client's word, for a message.
+/// Prepares a client's argument for an error message by truncating it and replacing line breaks.
 pub(crate) fn quoted(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(QUOTED)]).replace(['\r', '\n'], " ")
 }

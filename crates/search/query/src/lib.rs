@@ -1,11 +1,20 @@
-//! The language of searches: schemas, documents, queries and aggregations. It has no threads, files or
-//! clocks, and no index: that is the crate `search-index`, which the command line need not build.
+//! The search language: schemas, documents, queries and aggregations for the `FT.*` commands.
+//!
+//! `FT.CREATE` defines a schema, which determines how the content of a hash or JSON key is turned
+//! into an indexable document. `FT.SEARCH` is parsed against that schema. In `@price:[10 20]`, for
+//! example, the parser resolves `price` to a field number and checks that the field is numeric. An
+//! index evaluates the query, and this crate writes the resulting rows as a reply. `FT.AGGREGATE`
+//! first passes the rows through a pipeline of steps.
 //!
 //! ```text
 //!  FT.CREATE ─▶ Schema ─▶ Document ◀─ Content of a key
 //!  FT.SEARCH ─▶ Request ─▶ Query ─▶ (an index) ─▶ rows ─▶ reply
 //!  FT.AGGREGATE ─▶ the same, and then a pipeline of steps
 //! ```
+//!
+//! This crate uses no threads, files or clocks. Its caller supplies the content of keys and
+//! enforces memory and time limits. The index itself lives in a separate crate, so that the
+//! command-line tool can validate definitions without building it.
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
 pub mod aggregate;
@@ -31,5 +40,5 @@ pub use self::request::{Cursor, Defaults, Expansion, Kind, Listing, Part, Reques
 pub use self::row::{Found, Rank, Row, Value};
 pub use self::schema::{Schema, Source, separator_before};
 
-/// Maximum number of open cursors that one user has in an index.
+/// Maximum number of open cursors per user and index.
 pub const MAX_CURSORS: usize = 128;

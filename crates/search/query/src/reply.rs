@@ -1,4 +1,4 @@
-//! The replies of `FT.SEARCH` and `FT.AGGREGATE`, in both protocols.
+//! Writes the replies of `FT.SEARCH` and `FT.AGGREGATE` in RESP2 and RESP3.
 
 use aryavarth_resp::{Protocol, Reply};
 
@@ -36,7 +36,7 @@ pub fn write_rows(total: u64, rows: &[Row], reply: &mut Reply<'_>) {
     write_results(total, rows, None, 1, reply, write_content);
 }
 
-/// Writes a reply without results. Only RESP3 has room for its warning.
+/// Writes the empty reply for a request that timed out. Only RESP3 can include the timeout warning.
 pub fn write_timed_out(request: &Request, reply: &mut Reply<'_>) {
     if request.cursor().is_some() {
         reply.array(2);
@@ -47,7 +47,7 @@ pub fn write_timed_out(request: &Request, reply: &mut Reply<'_>) {
     }
 }
 
-/// `write` adds so many `parts` for each row.
+/// Writes a result set. `write` is called once per row and must add exactly `parts` values.
 fn write_results(
     total: u64,
     rows: &[Row],
@@ -77,7 +77,7 @@ fn write_results(
     }
 }
 
-/// Writes the name of the next value, which only RESP3 has.
+/// Writes the map key for the next value in RESP3. Does nothing in RESP2.
 fn named<'r, 'b>(reply: &'r mut Reply<'b>, name: &str) -> &'r mut Reply<'b> {
     if reply.protocol() == Protocol::Three {
         reply.simple(name);
@@ -89,7 +89,7 @@ fn write_content(row: &Row, reply: &mut Reply<'_>) {
     write_fields(row, named(reply, "extra_attributes"));
 }
 
-/// Names and values in one array, also in RESP3.
+/// Writes a row's field names and values as one flat array, even in RESP3.
 pub fn write_field_list(row: &Row, reply: &mut Reply<'_>) {
     reply.array(2 * row.fields.len());
     write_pairs(row, reply);

@@ -1,4 +1,4 @@
-//! The results of a search, and their form between nodes.
+//! Search result rows, and their encoding for transfer between nodes.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -9,7 +9,7 @@ use crate::budget::{BYTES_OF_UNIT, Memory};
 use crate::error::Result;
 use crate::words::parse_number;
 
-/// Approximate memory of a value or a name besides its bytes.
+/// Approximate memory overhead of a value or field name, in bytes, excluding its content.
 const OVERHEAD: usize = 48;
 
 /// A value in a row.
@@ -20,11 +20,12 @@ pub enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
-    /// A value of a JSON document: the scalar with which a request computes, and the text that clients get.
+    /// A value from a JSON document, as both the scalar used in computations and the text returned
+    /// to clients.
     Json(Box<(Value, Vec<u8>)>),
 }
 
-/// A document that was found, or the result of an aggregation.
+/// A result row, which is either a matching document or an output row of an aggregation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Row {
     pub key: Vec<u8>,
@@ -33,20 +34,20 @@ pub struct Row {
     pub fields: Vec<(Vec<u8>, Value)>,
 }
 
-/// What decides the place of a document in the results.
+/// The values that determine a document's position in the results.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rank {
     pub score: f64,
-    /// The distance of `KNN`, otherwise 0.
+    /// The distance from the query vector in a `KNN` search, and 0 otherwise.
     pub distance: f64,
-    /// Older writes have lower numbers.
+    /// A tie-breaker that is lower for documents that were written earlier.
     pub order: u64,
     pub sort_key: Value,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Found {
-    /// Number of results before `LIMIT`.
+    /// The total number of results before `LIMIT` is applied.
     pub total: u64,
     pub rows: Vec<Row>,
 }
@@ -62,13 +63,14 @@ impl Direction {
         if self == Direction::Ascending { ordering } else { ordering.reverse() }
     }
 
-    /// Missing values are last in both directions.
+    /// Compares two sort keys in this direction. Null values sort last in either direction.
     pub fn compare(self, one: &Value, other: &Value) -> Ordering {
         let is_present = |value: &&Value| !matches!(value.operand(), Value::Null);
         self.compare_present(Some(one).filter(is_present), Some(other).filter(is_present))
     }
 
-    /// Only `None` is missing. Null, as in the key of a group, is the least value.
+    /// Compares two optional sort keys, with `None` always last. An explicit null, such as a group
+    /// key, counts as the smallest value.
     pub(crate) fn compare_present(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
         match one.zip(other) {
             Some((one, other)) => self.apply(one.compare(other)),
@@ -78,7 +80,8 @@ impl Direction {
 }
 
 impl Value {
-    /// The value for comparisons and arithmetic.
+    /// Returns the value to use in comparisons and arithmetic, which for a JSON value is its
+    /// scalar.
     pub(crate) fn operand(&self) -> &Value {
         if let Value::Json(json) = self { &json.0 } else { self }
     }
@@ -111,7 +114,7 @@ impl Value {
         }
     }
 
-    /// A total order: null, numbers, texts, lists.
+    /// Compares values in a total order: null first, then numbers, strings and lists.
     pub fn compare(&self, other: &Value) -> Ordering {
         let kind = |value: &Value| match value {
             Value::Null => 0,
@@ -173,7 +176,7 @@ impl Value {
     }
 }
 
-/// A number as Redis shows it: an integer, or `%.12g` of C.
+/// Formats a number as Redis does: as an integer if possible, and otherwise like C's `%.12g`.
 pub(crate) fn number_text(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 9e18 {
         return (number as i64).to_string();
@@ -192,13 +195,14 @@ pub(crate) fn number_text(number: f64) -> String {
     }
 }
 
-/// The units of work to find a name by passing so many others.
+/// Returns the work units needed to find `name` by a linear scan over `names` entries.
 pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
     names * (4 + name.len()) / BYTES_OF_UNIT
 }
 
 impl Row {
-    /// As [`get`](Row::get), and spends the work of finding and reading the value.
+    /// Returns a field like [`get`](Row::get), and charges the cost of finding and reading it to
+    /// `memory`.
     pub(crate) fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
         let value = self.get(name);
         let units = 1 + lookup_cost(self.fields.len(), name) + value.memory() / BYTES_OF_UNIT;
@@ -220,7 +224,7 @@ impl Row {
         }
     }
 
-    /// In bytes.
+    /// Returns the approximate memory usage of this row, in bytes.
     pub fn memory(&self) -> usize {
         let fields = self.fields.iter().map(|(name, value)| OVERHEAD + name.len() + value.memory());
         let values = self.rank.sort_key.memory() + self.payload.memory();
@@ -245,7 +249,8 @@ impl Row {
 }
 
 impl Found {
-    /// Writes the results of some shards for the node that merges them. Numbers keep all bits.
+    /// Encodes partial results for the node that merges them. Floating-point numbers are
+    /// transferred without loss.
     pub fn encode(&self, reply: &mut Reply<'_>) {
         reply.array(1 + self.rows.len());
         reply.integer(self.total as i64);
@@ -264,7 +269,7 @@ impl Found {
         }
     }
 
-    /// `None` unless [`encode`](Found::encode) has written the reply.
+    /// Decodes results written by [`encode`](Found::encode). Returns `None` for any other reply.
     pub fn decode(reply: aryavarth_resp::Value) -> Option<Found> {
         let aryavarth_resp::Value::Array(parts) = reply else { return None };
         let mut parts = parts.into_iter();

@@ -1,15 +1,17 @@
-//! The words of a text, or the tags of a field, in one buffer.
+//! A list of words or tags, stored compactly in a single buffer.
 
 use crate::budget::Memory;
 use crate::error::{Result, invalid};
 
-/// Maximum length of a word or a tag, in bytes. Patterns are compared with each.
+/// Maximum length of a word or tag in bytes, which bounds the cost of matching a pattern against
+/// it.
 const LONGEST_TERM: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TermList {
     bytes: Vec<u8>,
-    /// Where each term ends in `bytes`. The values of a key are far shorter than 4 GiB.
+    /// The end offset of each term in `bytes`. A `u32` suffices because the values of a key are far
+    /// smaller than 4 GiB.
     ends: Vec<u32>,
 }
 

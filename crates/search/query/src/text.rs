@@ -4,20 +4,20 @@ use frostem::{Algorithm, Stemmer};
 
 use crate::error::{Result, SearchError, invalid, quoted};
 
-/// The words that Redis leaves out by default.
+/// Redis's default stop words, which are not indexed.
 pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on \
     or such that the their then there these they this to was will with";
 
-/// Shorter words of documents are not stemmed.
+/// Minimum length that a word in a document must have to be stemmed.
 pub const SHORTEST_STEMMED: usize = 4;
 
 const LANGUAGES: &[(&str, Algorithm)] = &[
     ("english", Algorithm::English),
     ("arabic", Algorithm::Arabic),
-    // For the Latin words in a Chinese text.
+    // Chinese uses the English stemmer for any Latin-script words in the text.
     ("chinese", Algorithm::English),
     ("danish", Algorithm::Danish),
-    // The algorithm that had the name `dutch` before Snowball 3.
+    // `DutchPorter` is the algorithm that was called `dutch` before Snowball 3.
     ("dutch", Algorithm::DutchPorter),
     ("finnish", Algorithm::Finnish),
     ("french", Algorithm::French),
@@ -38,7 +38,7 @@ const LANGUAGES: &[(&str, Algorithm)] = &[
 const MISSING_LANGUAGES: &str =
     "armenian basque catalan hindi indonesian irish lithuanian nepali serbian yiddish";
 
-/// A row of the table of languages. The default is English.
+/// A supported language, represented by its index in `LANGUAGES`. The default is English.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Language(u8);
 
@@ -58,27 +58,28 @@ impl Language {
         LANGUAGES[usize::from(self.0)].0
     }
 
-    /// Below 32. The files of indexes contain it.
+    /// Returns the language's numeric id, which is below 32 and is stored in index files.
     pub fn number(self) -> u8 {
         self.0
     }
 
-    /// Whether no spaces separate its words. Then each ideograph is indexed as a word, and a word of a query is
-    /// a phrase of them. That needs no dictionary.
+    /// Returns whether the language is written without spaces between words. If so, each ideograph
+    /// is indexed as a word and a query word becomes a phrase, which avoids the need for a
+    /// dictionary.
     fn lacks_spaces(self) -> bool {
         self.name() == "chinese"
     }
 
-    /// Whether the word of a query has characters that are indexed one by one.
+    /// Returns whether a query word contains characters that this language indexes individually.
     pub fn splits(self, word: &[u8]) -> bool {
         self.lacks_spaces() && (0..word.len()).any(|at| chinese_sign(&word[at..]).is_some())
     }
 
-    /// The stem of a word in lower case.
+    /// Returns the stem of a lowercase word.
     pub fn stem(self, word: &[u8]) -> Vec<u8> {
         let stemmer = Stemmer::new(LANGUAGES[usize::from(self.0)].1);
         match str::from_utf8(word) {
-            // The time of some stemmers grows with the square of the length.
+            // Do not stem long words, because some stemmers take quadratic time.
             Ok(word) if word.len() <= 64 => stemmer.stem(word).into_owned().into_bytes(),
             _ => word.to_vec(),
         }
@@ -89,8 +90,8 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// Reads while `is_part` accepts characters. A backslash makes it accept the next sign, and is removed.
-/// Also returns the number of bytes that were read.
+/// Reads bytes while `is_part` accepts them, and also accepts any non-alphanumeric byte escaped by
+/// a backslash. Returns the unescaped text and the number of input bytes consumed.
 pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
     let mut word = Vec::new();
     let mut length = 0;
@@ -105,7 +106,7 @@ pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, us
     }
 }
 
-/// The words of a text, in lower case. A backslash makes the next character part of the word.
+/// Splits text into lowercase words. A backslash makes the next character part of the current word.
 pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
     let mut bytes = text.iter();
     let lacks_spaces = language.lacks_spaces();
@@ -134,10 +135,12 @@ pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec
     })
 }
 
-/// The character at the start of a text, if it is an ideograph or one of the marks that Chinese uses.
+/// Returns the first character of `text` if it is an ideograph or a punctuation mark used in
+/// Chinese.
 fn chinese_sign(text: &[u8]) -> Option<char> {
     let first = text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()?;
-    // General punctuation; radicals up to unified ideographs; compatibility and wide forms; rare ideographs.
+    // These Unicode ranges cover general punctuation, CJK radicals through unified ideographs,
+    // compatibility and full-width forms, and rare ideographs.
     matches!(u32::from(first), 0x2000..=0x206f | 0x2e80..=0x9fff | 0xf900..=0xffef | 0x20000..=0x3ffff)
         .then_some(first)
 }
@@ -145,7 +148,8 @@ fn chinese_sign(text: &[u8]) -> Option<char> {
 pub(crate) fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
     match str::from_utf8(&text) {
         Ok(unicode) if !unicode.is_ascii() => {
-            // `str::to_lowercase` depends on the next letter, so a prefix could differ from its word.
+            // Convert each character separately. `str::to_lowercase` depends on the following
+            // letter, so a prefix might no longer match its word.
             unicode.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
         }
         _ => {
@@ -172,8 +176,8 @@ mod tests {
         assert_eq!(String::from_utf8(greek.stem("αντίθετε".as_bytes())).unwrap(), "ανετ");
     }
 
-    /// Stemmers keep byte offsets while they change a word. So the words have several affixes, and
-    /// characters of each length.
+    /// Stemmers keep byte offsets while they modify a word, so this test generates words with
+    /// several affixes and with characters of every UTF-8 length.
     #[test]
     fn no_word_makes_a_stemmer_panic() {
         const LATIN: &str = "a e i o u y b d g k l m n r s t ä å ã ç é ë î ı ö ø ő ş ș ü ß ' qu ij \

@@ -20,17 +20,17 @@ impl<'a> Words<'a> {
         Some(word)
     }
 
-    /// The next word in upper case.
+    /// Consumes the next argument and returns it in uppercase.
     pub fn keyword(&mut self) -> Option<String> {
         self.next().map(|word| quoted(word).to_ascii_uppercase())
     }
 
-    /// Passes the next word if it is `keyword`.
+    /// Consumes the next argument if it equals `keyword`, and returns whether it did.
     pub fn take(&mut self, keyword: &str) -> bool {
         self.0.is(0, keyword) && self.next().is_some()
     }
 
-    /// The argument of an option.
+    /// Consumes the value of `option`, failing if no argument is left.
     pub fn value(&mut self, option: &str) -> Result<&'a [u8]> {
         self.next().ok_or_else(|| bad(option, "Expected an argument, but none provided"))
     }
@@ -40,7 +40,7 @@ impl<'a> Words<'a> {
         parse(word).ok_or_else(|| bad(option, "Could not convert argument to expected type"))
     }
 
-    /// A count, and so many words.
+    /// Consumes a count followed by that many arguments, and returns a reader over them.
     pub fn list(&mut self, option: &str) -> Result<Words<'a>> {
         let count: usize = self.number(option)?;
         if count > self.0.len() {
@@ -60,7 +60,8 @@ pub(crate) fn parse<T: FromStr>(word: &[u8]) -> Option<T> {
     str::from_utf8(word).ok()?.parse().ok()
 }
 
-/// A number, which may be infinite. Zero has no sign.
+/// Parses a floating-point number. Infinities are accepted, NaN is rejected, and negative zero
+/// becomes zero.
 pub(crate) fn parse_number(word: &[u8]) -> Option<f64> {
     parse::<f64>(word.trim_ascii()).filter(|number| !number.is_nan()).map(|number| number + 0.0)
 }

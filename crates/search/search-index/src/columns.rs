@@ -1,25 +1,29 @@
-//! The columns of an index: what it keeps of each document besides its terms. Numbers are little-endian.
+//! The columns of an index, which hold the per-document data other than terms. Numbers are stored
+//! in little-endian order.
 
 use aryavarth_query::Value;
 use aryavarth_query::schema::{Field, FieldKind, FieldNumber};
 
-/// An [`Entry`].
+/// The column that holds each document's encoded [`Entry`].
 pub const ENTRIES: usize = 0;
 pub const KEYS: usize = 1;
-/// For each word or tag that is too long for a term: its hash, its length as `u32`, and its text.
+/// The column for words and tags that are too long to be terms. Each is stored as its hash, its
+/// length as a `u32`, and its text.
 pub const LONG_TERMS: usize = 2;
 
-/// The numbers of a field; the longitude and latitude of each place; or the codes of its vectors.
+/// Returns the column that holds a field's values: numbers, longitude and latitude pairs, or vector
+/// codes.
 pub fn values(field: FieldNumber) -> usize {
     3 + 2 * field
 }
 
-/// The column by which a field is sorted. A text has a leading byte, so that it is never empty.
+/// Returns the column that holds a field's sort key. Text keys are prefixed with one byte, so that
+/// an empty string differs from a missing value.
 pub fn sort_keys(number: FieldNumber, field: &Field) -> usize {
     values(number) + usize::from(!matches!(field.kind, FieldKind::Numeric))
 }
 
-/// Decodes a value of [`sort_keys`].
+/// Decodes a value from a [`sort_keys`] column.
 #[inline]
 pub fn sort_key(field: &Field, bytes: &[u8]) -> Value {
     match field.kind {
@@ -33,7 +37,7 @@ pub fn numbers(bytes: &[u8]) -> impl Iterator<Item = f64> {
     bytes.as_chunks().0.iter().map(|number| f64::from_le_bytes(*number))
 }
 
-/// The hashes and texts in a value of [`LONG_TERMS`].
+/// Iterates over the `(hash, text)` pairs in a value of the [`LONG_TERMS`] column.
 pub fn long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[u8])> {
     std::iter::from_fn(move || {
         let (hash, behind) = rest.split_first_chunk()?;
@@ -44,16 +48,16 @@ pub fn long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[u8])> {
     })
 }
 
-/// What ranking needs of a document.
+/// The per-document metadata needed to score and rank results.
 #[derive(Clone, Copy, Default)]
 pub struct Entry {
     pub order: u64,
     pub score: f32,
-    /// Number of words. Each counts with the weight of its field.
+    /// The length of the document in words, with each word weighted by its field.
     pub length: f32,
-    /// How often the most frequent word occurs, with the same weights.
+    /// The frequency of the document's most common word, weighted by field.
     pub top_frequency: f32,
-    /// Number of words and tags.
+    /// The total number of words and tags in the document.
     pub records: u32,
     pub slot: u16,
 }

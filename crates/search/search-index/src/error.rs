@@ -1,4 +1,4 @@
-//! Why an index gives no answer.
+//! Errors from querying or updating a search index.
 
 use aryavarth_postings::PostingsError;
 use aryavarth_query::SearchError;
@@ -7,7 +7,7 @@ pub type Result<T> = std::result::Result<T, IndexError>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum IndexError {
-    /// Only this request has failed.
+    /// The request failed, but the index itself is intact.
     #[error(transparent)]
     Search(#[from] SearchError),
     #[error(transparent)]

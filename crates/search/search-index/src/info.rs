@@ -1,4 +1,5 @@
-//! The reply of `FT.INFO`. Clients read it by position, so it begins as that of Redis.
+//! Builds the `FT.INFO` reply. Its first fields are in the same order as in Redis, because clients
+//! read them by position.
 
 use std::sync::Arc;
 
@@ -13,12 +14,14 @@ type Pairs = Vec<(&'static str, Value)>;
 pub struct Info(Value);
 
 impl Info {
-    /// In a cluster, `counts` are those of all shards. The sizes are those of `index`.
+    /// Builds the reply for `index`. In a cluster, `counts` covers all shards, whereas the sizes
+    /// describe only the local index.
     pub fn of(name: &[u8], index: &Index, counts: Counts, protocol: Protocol) -> Info {
         Info(map(describe(name, (index, counts), 1.0, protocol)))
     }
 
-    /// For an index that is empty for lack of memory. `why` is shown as its last error.
+    /// Builds the reply for an index that is empty because it ran out of memory. `why` is reported
+    /// as the last indexing error.
     pub fn of_empty(name: &[u8], schema: &Arc<Schema>, why: &str, protocol: Protocol) -> Info {
         let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
         index.note_failure(b"N/A", why);
@@ -30,7 +33,8 @@ impl Info {
     }
 }
 
-/// `indexed` is the share of the keys that were read.
+/// Returns the fields of the `FT.INFO` reply. `indexed` is the fraction of the keys that have been
+/// scanned.
 fn describe(
     name: &[u8],
     (index, counts): (&Index, Counts),
@@ -58,7 +62,7 @@ fn describe(
         ("num_records", count(summary.records as usize)),
         ("inverted_sz_mb", megabytes(other_bytes)),
         ("vector_index_sz_mb", megabytes(vector_bytes)),
-        // Parts that only Redis has.
+        // Statistics for data structures that exist only in Redis are reported as zero.
         ("total_inverted_index_blocks", count(0)),
         ("offset_vectors_sz_mb", megabytes(0)),
         ("doc_table_size_mb", megabytes(index.set_memory())),
@@ -73,7 +77,7 @@ fn describe(
         ("offsets_per_term_avg", Value::Double(1.0)),
         ("offset_bits_per_record_avg", Value::Double(32.0)),
         ("hash_indexing_failures", count(counts.failed as usize)),
-        // The reply waits until the index is complete.
+        // `indexing` is always 0, because the command waits until the index is complete.
         ("indexing", count(0)),
         ("percent_indexed", Value::Double(indexed)),
         ("unlinked_vectors", count(index.vectors().map(|(_, vectors)| vectors.unlinked()).sum())),
@@ -92,7 +96,7 @@ fn describe(
     pairs
 }
 
-/// Number of words and tags. Each counts once for each layer that has it.
+/// Returns the number of distinct words and tags, counting each once per layer that contains it.
 pub(crate) fn terms(index: &Index) -> usize {
     let kind = TermKind::Word as u8;
     index
@@ -154,7 +158,8 @@ fn attribute(field: &Field, protocol: Protocol) -> Value {
     )
 }
 
-/// A simple string, as in Redis, if the text allows that.
+/// Encodes text as a RESP simple string, as Redis does, or as a bulk string if that is not
+/// possible.
 fn text(bytes: impl AsRef<[u8]>) -> Value {
     match str::from_utf8(bytes.as_ref()) {
         Ok(text) if !text.contains(['\r', '\n']) => Value::Simple(text.to_owned()),

@@ -1,5 +1,9 @@
-//! A search index over hashes or JSON documents. It has no threads or clocks: the caller adds the
-//! documents, runs the merges, and reads the content of a key when a search asks for it.
+//! A search index over hashes or JSON documents.
+//!
+//! The text, tags and numbers of a document become terms and columns in a layered inverted index,
+//! and its vectors become compact codes in an in-memory vector index. A request is answered in
+//! stages. For example, a `KNN` query with a tag filter finds the documents that have the tag,
+//! selects the nearest among them, ranks them and builds the result rows.
 //!
 //! ```text
 //!  Document ─▶ terms and columns ─▶ buffer ─▶ segments in files       (the crate `postings`)
@@ -7,7 +11,11 @@
 //!  Request ─▶ matches ─▶ nearest ─▶ ranked ─▶ rows
 //! ```
 //!
-//! Fields and exact vectors stay in the store.
+//! The original field values and exact vectors remain in the key-value store. This crate uses no
+//! threads or clocks, so the caller adds documents, runs merges and reads the content of a key when
+//! a search needs it.
+//!
+//! The result of a search does not depend on which documents have been flushed to files or merged.
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
 mod columns;
@@ -27,6 +35,6 @@ pub use self::error::{IndexError, Result};
 pub use self::index::{Counts, Effort, Index, Outcome, PlannedMerge, SavedGraphs, SavedIndex};
 pub use self::info::Info;
 
-/// Raise this if the same document gives other terms, columns or codes than before. Saved indexes are
-/// then rebuilt.
+/// The index format version. Increment it whenever the same document would produce different terms,
+/// columns or vector codes, so that saved indexes are rebuilt.
 pub const FORMAT: u64 = 1;

@@ -1,4 +1,5 @@
-//! The meaning of a query, without an index: does this document match? Tests compare the index with it.
+//! A reference model that decides whether one document matches a query, without using an index.
+//! Tests compare the real index against it.
 
 use std::ops::RangeBounds;
 
@@ -59,7 +60,7 @@ impl Model<'_> {
         self.texts().flat_map(|(field, text)| text.into_iter().map(move |term| (field, term)))
     }
 
-    /// Whether a term of the document is what a word, or a union of words, asks for.
+    /// Returns whether a term of the document matches `node`, which is a word or a union of words.
     fn is_term(&self, node: &Node, field: FieldNumber, term: &[u8]) -> bool {
         match node {
             Node::Term(fields, _) if !fields.contains(&field) => false,
@@ -96,7 +97,7 @@ impl Model<'_> {
         }
     }
 
-    /// Tries each choice of positions.
+    /// Checks the proximity constraint by brute force, trying every combination of word positions.
     fn are_close(&self, nodes: &[Node], proximity: Proximity) -> bool {
         let words: Vec<&Node> = nodes.iter().flat_map(|node| self.words(node)).collect();
         if proximity == Proximity::ANY || words.len() < 2 {
@@ -105,7 +106,8 @@ impl Model<'_> {
         let mut all: Vec<Option<(FieldNumber, &[u8])>> = Vec::new();
         let mut choices = vec![Vec::new()];
         for (field, text) in self.texts().filter(|it| self.schema.fields[it.0].is_text()) {
-            // Positions continue into the next field. The texts of one field are far apart.
+            // Positions continue from one field to the next, but multiple values of the same field
+            // are separated by a large gap.
             if all.iter().flatten().any(|(earlier, _)| *earlier == field) {
                 all.extend([None; 100]);
             }

@@ -1,41 +1,42 @@
-//! The terms of an index. One dictionary has those of all fields.
+//! The encoding of index terms. All fields share one dictionary, so each term starts with a header:
 //!
 //! ```text
 //!  │ kind u8 │ field u16 │ language u8 │ text │
 //! ```
 //!
-//! A dictionary needs far more memory for a long term than its length. So such a term has only the start
-//! of its text, and a hash. The whole text is in the column [`LONG_TERMS`](crate::columns::LONG_TERMS).
+//! The dictionary needs far more memory for a long term than the term's length. A long text is
+//! therefore truncated and followed by a hash, and the full text is stored in the
+//! [`LONG_TERMS`](crate::columns::LONG_TERMS) column.
 
 use aryavarth_query::schema::FieldNumber;
 use aryavarth_types::elements::pack_score;
 use sha2::{Digest, Sha256};
 
-/// Length of the part before the text, in bytes.
+/// Length of the header that precedes a term's text, in bytes.
 pub const HEADER: usize = 4;
-/// Maximum length of a text that a term has whole, in bytes.
+/// Maximum length in bytes of a text that is stored in a term without truncation.
 pub const LONGEST_TEXT: usize = 240;
-/// Separates a stem from its word. UTF-8 never has it.
+/// The byte that separates a stem from its word. It never occurs in UTF-8.
 pub const STEM_END: u8 = 0xff;
 
-/// What the text of a term is.
+/// Identifies what the text of a term represents.
 #[derive(Clone, Copy)]
 pub enum TermKind {
-    /// The name of the key.
+    /// The term is the name of the document's key.
     Key,
-    /// When the key must be read again, in big-endian milliseconds.
+    /// The term is the expiry time at which the key must be reindexed, in big-endian milliseconds.
     Deadline,
-    /// Nothing: the document lacks the field.
+    /// The term has no text, and marks documents that lack the field.
     Missing,
-    /// A number, or the latitude of a place, as [`ordered`] gives it.
+    /// The term is a number or a geographic latitude, encoded by [`ordered`].
     Number,
-    /// A stem, [`STEM_END`], and a word with that stem. It links to the term of that word.
+    /// The term links a stem to a word. It consists of the stem, [`STEM_END`] and the word.
     Form,
     /// A word or a tag.
     Word,
 }
 
-/// The terms with the same header.
+/// A namespace in the term dictionary, consisting of all terms with the same header.
 #[derive(Clone, Copy)]
 pub struct Space(pub [u8; HEADER]);
 
@@ -47,7 +48,8 @@ impl Space {
         Space([kind as u8, (field >> 8) as u8, field as u8, 0])
     }
 
-    /// For words that have stems. The stem of a word depends on the language of its document.
+    /// Returns this namespace for the given language. Stemmed fields need this, because a word's
+    /// stem depends on its document's language.
     pub fn in_language(mut self, language: u8) -> Space {
         self.0[3] = language;
         self
@@ -59,7 +61,7 @@ impl Space {
         term
     }
 
-    /// As [`term`](Space::term), into a buffer.
+    /// Encodes a term like [`term`](Space::term), but reuses an existing buffer.
     pub fn write(self, text: &[u8], term: &mut Vec<u8>) {
         term.clear();
         term.extend(self.0);
@@ -69,31 +71,31 @@ impl Space {
         }
     }
 
-    /// The common start of the terms whose texts begin with `text`.
+    /// Returns the prefix shared by all terms whose text starts with `text`.
     pub fn prefix(self, text: &[u8]) -> Vec<u8> {
         self.term(&text[..text.len().min(LONGEST_TEXT)])
     }
 }
 
 pub fn hash(text: &[u8]) -> [u8; 16] {
-    // A client must not be able to make two texts equal.
+    // Use a cryptographic hash, so that a client cannot craft two texts that collide.
     let digest = Sha256::digest(text);
     std::array::from_fn(|place| digest[place])
 }
 
-/// The term of the word in a [`TermKind::Form`].
+/// Returns the word term to which a [`TermKind::Form`] link points.
 pub fn word_of_form(form: &[u8]) -> Vec<u8> {
     let word = form.rsplit(|byte| *byte == STEM_END).next().unwrap_or_default();
     [&[TermKind::Word as u8], &form[1..HEADER], word].concat()
 }
 
-/// An integer with the order of the number.
+/// Maps a float to an integer with the same sort order.
 #[inline]
 pub fn ordered(number: f64) -> u64 {
     u64::from_be_bytes(pack_score(number))
 }
 
-/// The integer of a number or a deadline.
+/// Decodes the integer stored in a `Number` or `Deadline` term.
 pub fn integer_of(term: &[u8]) -> u64 {
     term.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -1,4 +1,5 @@
-//! Random documents, changes and queries. The index must answer as the model does, also in parts.
+//! Randomized tests with generated documents, updates and queries. The index must agree with the
+//! reference model, including when results are merged from several shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ fn text(random: &mut Rng, most: usize) -> String {
     (0..random.usize(1..=most)).map(|_| pick(random, &WORDS)).collect::<Vec<_>>().join(" ")
 }
 
-/// Around the length from which a term has only a part of its text.
+/// Generates a tag whose length is around the threshold at which terms are truncated.
 fn long_tag(random: &mut Rng) -> String {
     "re".repeat([118, 120, 200][random.usize(..3)]) + pick(random, &["", "blue", "blues"])
 }
@@ -71,7 +72,7 @@ fn bytes(vector: [f32; 3]) -> Vec<u8> {
     vector.map(f32::to_le_bytes).concat()
 }
 
-/// A value of a field in a hash, and in JSON.
+/// Generates a random value for `field`, in both its hash and its JSON representation.
 fn value(random: &mut Rng, field: char) -> (Vec<u8>, String) {
     let text = match field {
         't' | 'u' => text(random, 6),
@@ -143,7 +144,7 @@ fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> R
         .unwrap_or_else(|error| panic!("{query}: {error}"))
 }
 
-/// The keys that the model finds, sorted.
+/// Returns the sorted keys that match according to the reference model.
 fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
     let schema = &*request.schema;
     let mut found = Vec::new();
@@ -164,7 +165,8 @@ fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
     keys
 }
 
-/// As a cluster of three nodes answers.
+/// Runs a request as a three-node cluster would, by searching three sets of slots and merging the
+/// results.
 fn in_parts(index: &Index, request: &Request, keys: &Keys) -> Found {
     let parts = (0..3).map(|part| {
         let found = index.search(request, Part::Slots(&|slot| slot % 3 == part), keys).unwrap();
@@ -175,7 +177,8 @@ fn in_parts(index: &Index, request: &Request, keys: &Keys) -> Found {
     request.merge(parts.collect(), keys).unwrap()
 }
 
-/// `plain` has the same documents, all in its buffer.
+/// Checks a random query on `index` against the model and against `plain`, which holds the same
+/// documents entirely in its buffer.
 fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
     let mut text = query(random, 3);
     let vector = bytes(vector(random));
@@ -213,7 +216,7 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
     found.len()
 }
 
-/// The index after a restart.
+/// Simulates a restart by saving the index and restoring it.
 fn restarted(index: &Index, folder: &Arc<Folder>, stored: &BTreeMap<Vec<u8>, Stored>) -> Index {
     let (saved, unsaved) = index.save().unwrap().unwrap();
     let empty = Index::new(Arc::clone(index.schema()), &index.save_graphs());

@@ -1,4 +1,5 @@
-//! Work whose amount a client chooses is counted, in steps between which a timeout can end it.
+//! Tests that all client-controlled work is charged to the budget, in steps small enough for a
+//! timeout to interrupt it.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use crate::{Index, SavedGraphs};
 
 const LONG: usize = 64 << 10;
 
-/// Each key has the same content.
+/// A host that counts units of work and returns the same content for every key.
 struct Counter {
     content: Content,
-    /// Units of work in all, and of the longest step.
+    /// The total number of work units, and the largest number charged in one step.
     spent: Cell<(usize, usize)>,
 }
 
@@ -47,7 +48,8 @@ fn repeated(count: usize, part: &str) -> String {
     (0..count).map(|number| part.replace('#', &number.to_string())).collect()
 }
 
-/// The work of a request in an index of so many equal keys: in all, and of its longest step.
+/// Runs a request against `keys` identical documents, and returns the total work and the largest
+/// single step.
 fn work(schema: &str, (content, keys): (&Content, u16), line: &str) -> (usize, usize) {
     let host = Counter { content: content.clone(), spent: Cell::default() };
     let schema = Arc::new(Schema::parse(words(schema).args()).unwrap());

@@ -1,15 +1,19 @@
-//! Codes of one byte for each number, and the bounds that they give for a distance.
+//! Scalar quantization of vectors to one byte per dimension, and the distance bounds derived from
+//! the resulting codes.
 //!
-//! A vector is `scale * digits + residual`. Only the norm of the residual is kept. By the
-//! Cauchy–Schwarz inequality, it bounds the error of every inner product.
+//! A vector is represented as `scale * digits + residual`, where the digits are signed bytes. Only
+//! the norm of the residual is stored. By the Cauchy–Schwarz inequality, that norm bounds the error
+//! of any inner product.
 
 use diskann_vector::distance::{self, Distance};
 
 use crate::Metric;
 
-/// The scale, the norm of the residual, and the sum of the squared digits precede the digits.
+/// Size in bytes of a code's header, which holds the scale, the norm of the residual and the sum of
+/// the squared digits.
 const HEADER: usize = 12;
-/// Covers rounding, relative to the product of the norms. The kernel rounds its sum to `f32`.
+/// Allowance for floating-point error, relative to the product of the norms. The inner product
+/// kernel rounds its sum to `f32`.
 const ROUNDING: f64 = 5e-7;
 
 #[derive(Clone, Copy)]
@@ -38,13 +42,14 @@ impl<'a> Code<'a> {
     }
 }
 
-/// Compiles to one load. `array::from_fn` was not inlined, and took a third of the time.
+/// Reads a little-endian `u32` in a form that compiles to a single load. `array::from_fn` was not
+/// inlined, and took a third of the running time.
 #[inline(always)]
 fn word(row: &[i8], at: usize) -> u32 {
     u32::from_le_bytes([row[at] as u8, row[at + 1] as u8, row[at + 2] as u8, row[at + 3] as u8])
 }
 
-/// The exact distance is in this range.
+/// A range that is guaranteed to contain the exact distance.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     pub at_least: f32,
@@ -69,7 +74,7 @@ impl Coder {
         HEADER + self.dimensions
     }
 
-    /// How many comparisons take about a millisecond.
+    /// Returns roughly how many codes can be compared in one millisecond.
     pub fn comparisons_per_millisecond(&self) -> usize {
         6_000_000 / (self.dimensions + 200)
     }
@@ -78,8 +83,8 @@ impl Coder {
         quantize(&mut self.widen(vector), self.length(), row);
     }
 
-    /// The distance by which the graph is built. It is a squared metric, as pruning requires.
-    /// `None` means that the codes stand for the same vector.
+    /// Returns the distance used for building the graph, which is a squared metric because pruning
+    /// requires one. Returns `None` if both codes represent the same vector.
     #[inline]
     pub fn separation(&self, a: Code<'_>, b: Code<'_>) -> Option<f32> {
         let digits = self.product(a.digits, b.digits);
@@ -95,8 +100,8 @@ impl Coder {
         let separation = match self.metric {
             Metric::Cosine => 1.0 - product,
             Metric::L2 => squared(),
-            // The distance after inversion in the unit sphere. It makes neighbours of the long
-            // vectors, which have the largest products.
+            // For inner products, use the distance after inversion in the unit sphere. This makes
+            // long vectors, which have the largest products, neighbors of each other.
             Metric::InnerProduct => squared() / (a.squared_norm() * b.squared_norm()),
         };
         Some((separation as f32).clamp(f32::MIN_POSITIVE, f32::MAX))
@@ -123,7 +128,7 @@ impl Coder {
     }
 }
 
-/// The norm that a code must have.
+/// Whether a code must be normalized to unit length.
 #[derive(Clone, Copy, PartialEq)]
 enum Length {
     Unit,
@@ -156,14 +161,15 @@ fn quantize(values: &mut [f64], length: Length, row: &mut [i8]) {
     }
 }
 
-/// An approximation of the query: its norm, and the norm of what it lacks.
+/// The norm of a quantized approximation of the query, and the norm of its error.
 #[derive(Clone, Copy)]
 struct Approximation {
     norm: f64,
     residual: f64,
 }
 
-/// The vector of a search. Its residual has a second code, which halves the width of the bounds.
+/// A quantized query vector. Its residual is quantized as a second code, which halves the width of
+/// the distance bounds.
 pub(crate) struct Query {
     coder: Coder,
     first: Vec<i8>,
@@ -188,7 +194,7 @@ impl Query {
         Query { coder, first, second, coarse, fine }
     }
 
-    /// The most likely distance.
+    /// Returns the best estimate of the distance from the query to `code`.
     #[inline]
     pub fn estimate(&self, code: Code<'_>) -> f32 {
         let product = self.product(&self.first, code);
@@ -238,7 +244,8 @@ impl Query {
                 (at_least.max(0.0), at_most)
             }
         };
-        // Rounding keeps the order, and `Metric::distance` is rounded in the same way.
+        // The bounds remain valid as `f32`, because rounding is monotonic and `Metric::distance`
+        // rounds in the same way.
         Bounds { at_least: at_least as f32, at_most: at_most as f32 }
     }
 }

@@ -11,7 +11,8 @@ use crate::nodes::Nodes;
 use crate::shortlist::{Goal, Shortlist};
 use crate::{Candidate, Probe, Shape, VectorError};
 
-/// The codes of the vectors of many documents, and optionally a graph over them.
+/// A nearest-neighbor index that stores quantized vectors for many documents, optionally linked in
+/// a graph.
 pub struct VectorIndex {
     body: Body,
 }
@@ -22,7 +23,8 @@ enum Body {
 }
 
 impl VectorIndex {
-    /// An empty index. [`Self::end_loading`] must follow the first calls of [`Self::set`].
+    /// Creates an empty index. Call [`Self::end_loading`] after adding the initial documents with
+    /// [`Self::set`].
     pub fn new(shape: Shape) -> VectorIndex {
         let coder = Coder::new(shape.dimensions, shape.metric);
         let body = match shape.graph {
@@ -32,8 +34,9 @@ impl VectorIndex {
         VectorIndex { body }
     }
 
-    /// An empty index in which each vector that [`Self::save`] knew gets its edges back.
-    /// Bytes that are corrupt, or belong to another shape, are ignored.
+    /// Creates an empty index from the output of [`Self::save`], so that each saved vector regains
+    /// its edges when it is added again. The data is ignored if it is corrupt or was saved with a
+    /// different configuration.
     pub fn resume(shape: Shape, saved: &[u8]) -> VectorIndex {
         let mut index = VectorIndex::new(shape);
         if let Body::Graph(graph) = &mut index.body
@@ -44,10 +47,11 @@ impl VectorIndex {
         index
     }
 
-    /// Replaces the vectors of a document; an empty list removes it. They are searchable at once.
+    /// Replaces the vectors of a document, or removes the document if `vectors` is empty. New
+    /// vectors are searchable immediately.
     ///
-    /// Document numbers must be dense. Each vector must have the shape's count of finite numbers.
-    /// `key_hash` identifies the document across restarts.
+    /// Document numbers must be dense. Each vector must have the configured number of dimensions
+    /// and contain only finite values. `key_hash` identifies the document across restarts.
     pub fn set(&mut self, document: u32, key_hash: u64, vectors: &[Vec<f32>]) {
         let nodes = self.nodes_mut();
         let old = nodes.disown(document).into_iter();
@@ -61,7 +65,8 @@ impl VectorIndex {
                 continue;
             }
             let node = old.remove(&fingerprint).unwrap_or_else(|| self.add(fingerprint));
-            // A known fingerprint is encoded too, so that edges are all that it can get wrong.
+            // Encode the vector even if its fingerprint is known, so that a fingerprint collision
+            // can only affect edges.
             let coder = self.nodes().coder;
             coder.encode(vector, self.nodes_mut().assign(node, document));
         }
@@ -87,7 +92,7 @@ impl VectorIndex {
         node
     }
 
-    /// Gives the vectors of a document to one that has none.
+    /// Moves the vectors of document `old` to document `new`, which must not have any.
     pub fn renumber(&mut self, old: u32, new: u32) {
         let nodes = self.nodes_mut();
         for node in nodes.disown(old) {
@@ -95,7 +100,7 @@ impl VectorIndex {
         }
     }
 
-    /// The fingerprint and the code of each vector of a document.
+    /// Serializes the fingerprint and quantized code of each of a document's vectors.
     pub fn codes(&self, document: u32) -> Vec<u8> {
         let nodes = self.nodes();
         let mut bytes = Vec::new();
@@ -106,7 +111,8 @@ impl VectorIndex {
         bytes
     }
 
-    /// As [`Self::set`] for a new document, with the [`Self::codes`] from an index of the same shape.
+    /// Adds a new document like [`Self::set`], but from the output of [`Self::codes`] on an index
+    /// with the same configuration.
     pub fn set_codes(&mut self, document: u32, codes: &[u8]) {
         let vectors = codes.chunks_exact(8 + self.nodes().coder.row_width());
         for (fingerprint, code) in vectors.filter_map(<[u8]>::split_first_chunk) {
@@ -116,39 +122,42 @@ impl VectorIndex {
         }
     }
 
-    /// Declares that all documents have been set. Saved nodes that were not claimed are removed.
+    /// Signals that all initial documents have been added. Saved nodes whose vectors were not added
+    /// again are removed.
     pub fn end_loading(&mut self) {
         if let Body::Graph(graph) = &mut self.body {
             graph.end_loading();
         }
     }
 
-    /// Whether [`Self::work`] has something to do. False before [`Self::end_loading`].
+    /// Returns whether [`Self::work`] has maintenance to perform. Always false before
+    /// [`Self::end_loading`].
     pub fn has_work(&self) -> bool {
         self.graph().is_some_and(Graph::has_work)
     }
 
-    /// Whether removed vectors take much memory, and a new one would take more. [`Self::work`] ends that.
+    /// Returns whether removed vectors occupy significant memory and no slot is free for a new
+    /// vector. [`Self::work`] reclaims their slots.
     pub fn is_crowded(&self) -> bool {
         self.graph().is_some_and(Graph::is_crowded)
     }
 
-    /// Links new vectors and repairs the graph around removed ones, for a millisecond or two.
-    /// It handles at least one vector, which takes longer if it has thousands of dimensions.
+    /// Spends a millisecond or two linking new vectors and repairing the graph around removed ones.
+    /// Always processes at least one vector, which can take longer with thousands of dimensions.
     pub fn work(&mut self) {
         if let Body::Graph(graph) = &mut self.body {
             graph.work();
         }
     }
 
-    /// The documents that can be among the `k` nearest, in ascending order of `at_least`.
-    /// A graph can miss some, but returns at least `k` if so many exist.
+    /// Returns the documents that may be among the `k` nearest, in ascending order of `at_least`. A
+    /// graph search can miss some, but returns at least `k` if that many exist.
     pub fn nearest(&self, probe: &Probe<'_>, k: usize) -> Result<Vec<Candidate>, VectorError> {
         if k == 0 { Ok(Vec::new()) } else { self.search(probe, Goal::Nearest(k)) }
     }
 
-    /// The documents with `at_least <= radius`, in ascending order. A graph can miss some.
-    /// Its search goes on until it has passed `radius * (1 + epsilon)`.
+    /// Returns the documents with `at_least <= radius`, in ascending order of that bound. A graph
+    /// search continues until it has passed `radius * (1 + epsilon)`, and can miss some.
     pub fn within(
         &self,
         probe: &Probe<'_>,
@@ -158,42 +167,45 @@ impl VectorIndex {
         self.search(probe, Goal::Within { radius, epsilon })
     }
 
-    /// The number of vectors. Equal vectors of one document count once.
+    /// Returns the number of vectors. Duplicates within one document count once.
     pub fn len(&self) -> usize {
         self.nodes().vectors()
     }
 
-    /// Whether no document has a vector.
+    /// Returns whether the index contains no vectors.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The number of vectors that wait for [`Self::work`]. Each search scans them.
+    /// Returns the number of vectors that [`Self::work`] has not linked into the graph yet, and
+    /// that every search must scan.
     pub fn unlinked(&self) -> usize {
         self.graph().map_or(0, Graph::unlinked)
     }
 
-    /// The allocated bytes.
+    /// Returns the memory allocated by the index, in bytes.
     pub fn memory(&self) -> usize {
         self.nodes().memory() + self.graph().map_or(0, Graph::memory)
     }
 
-    /// Grows whenever the edges change.
+    /// Returns a counter that increases whenever the graph's edges change.
     pub fn changes(&self) -> u64 {
         self.graph().map_or(0, Graph::changes)
     }
 
-    /// The edges, and a fingerprint of each node's key and vector. Empty without a graph.
+    /// Serializes the graph's edges, along with a fingerprint of each node's key and vector. The
+    /// result is empty for a flat index.
     pub fn save(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.save_to(&mut bytes).expect("writing to a Vec cannot fail");
         bytes
     }
 
-    /// As [`Self::save`], without a copy in memory.
+    /// Serializes the graph like [`Self::save`], but streams it to `output` instead of building it
+    /// in memory.
     ///
     /// # Errors
-    /// Those of `output`.
+    /// Fails if writing to `output` fails.
     pub fn save_to(&self, output: &mut dyn Write) -> io::Result<()> {
         self.graph().map_or(Ok(()), |graph| graph.save(output))
     }

@@ -1,9 +1,14 @@
-//! Finds the nearest vectors: by a scan of short codes, or in a graph.
+//! Nearest-neighbor search over quantized vectors, by exhaustive scan or in a proximity graph.
 //!
-//! The exact vectors stay with the caller. An index keeps one byte for each number, and reports
-//! each distance as a lower and an upper bound. The caller reads exact vectors in the order of the
-//! lower bound, until `k` exact distances are below the next bound. The crate has no threads,
-//! files or clocks. See `docs/decisions/search.md`.
+//! Exact vectors take a lot of memory, so they stay with the caller. An index stores only a code
+//! with one byte per dimension, and reports each distance as a lower and an upper bound that
+//! enclose the exact value.
+//!
+//! The caller reads exact vectors in order of their lower bounds, and stops once `k` exact
+//! distances are below the next bound. For example, if `k` is 1, the first candidate's exact
+//! distance is 0.30 and the second candidate's lower bound is 0.35, one read is enough.
+//!
+//! This crate uses no threads, files or clocks. See `docs/decisions/search.md`.
 
 mod code;
 mod graph;
@@ -20,40 +25,42 @@ use roaring::RoaringBitmap;
 pub use index::VectorIndex;
 pub use metric::Metric;
 
-// Searches on several threads share an index.
+// Assert at compile time that concurrent searches can share an index across threads.
 const _: () = {
     const fn is_shared<T: Send + Sync>() {}
     is_shared::<VectorIndex>();
 };
 
-/// The options of `HNSW`, as a client gives them. The index clamps them.
+/// The `HNSW` parameters as specified by the client. The index clamps them to supported ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GraphOptions {
-    /// A node has up to about twice as many edges.
+    /// The `M` parameter. Each node has up to about `2 * m` edges.
     pub m: usize,
-    /// The effort of the search for the neighbours of a new node.
+    /// The size of the candidate list when searching for a new node's neighbors.
     pub ef_construction: usize,
 }
 
-/// The definition of an index.
+/// The configuration of a vector index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// The length of each vector, from 1 to 32,768.
+    /// The number of dimensions of each vector, from 1 to 32,768.
     pub dimensions: usize,
-    /// The meaning of "near".
+    /// The distance metric by which vectors are compared.
     pub metric: Metric,
-    /// Without a graph, each search is an exact scan.
+    /// The graph parameters, or `None` for a flat index, in which every search is an exhaustive
+    /// scan.
     pub graph: Option<GraphOptions>,
 }
 
-/// A document, with bounds for the distance of its nearest vector.
+/// A search candidate: a document, with bounds on the distance from the query to its nearest
+/// vector.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// The number that was given to [`VectorIndex::set`].
+    /// The document number that was passed to [`VectorIndex::set`].
     pub document: u32,
-    /// [`Metric::distance`] is not below this.
+    /// A lower bound on the exact [`Metric::distance`].
     pub at_least: f32,
-    /// [`Metric::distance`] is not above this.
+    /// An upper bound on the exact [`Metric::distance`].
     pub at_most: f32,
 }
 
@@ -64,22 +71,23 @@ pub struct Probe<'a> {
     pub vector: &'a [f32],
     /// Restricts the search to these documents.
     pub among: Option<&'a RoaringBitmap>,
-    /// `EF_RUNTIME`: the length of a graph search's list. The default aims at a recall of 0.95.
+    /// The size of the candidate list in a graph search (`EF_RUNTIME`). The default aims for a
+    /// recall of 0.95.
     pub effort: Option<usize>,
-    /// Polled about once a millisecond.
+    /// Returns true to cancel the search. It is polled about once per millisecond.
     pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
-/// The reason why a search has no result.
+/// The reason why a vector search failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VectorError {
     /// [`Probe::is_cancelled`] returned true.
     #[error("the search was cancelled")]
     Cancelled,
-    /// The vector of the probe has the wrong length, or a number that is not finite.
+    /// The query vector has the wrong number of dimensions or contains a non-finite value.
     #[error("the query vector must have {dimensions} finite numbers")]
     InvalidVector {
-        /// The length that the index expects.
+        /// The number of dimensions that the index expects.
         dimensions: usize,
     },
 }

@@ -1,18 +1,19 @@
-//! Exact distances.
+//! Distance metrics, computed exactly on unquantized vectors.
 
-/// A measure of distance. Smaller is nearer.
+/// A distance metric. Smaller values mean more similar vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metric {
     /// The squared Euclidean distance.
     L2,
-    /// 1 − the inner product.
+    /// One minus the inner product.
     InnerProduct,
-    /// 1 − the cosine. A zero vector has the distance 1 from every vector.
+    /// One minus the cosine similarity. A zero vector is at distance 1 from every vector.
     Cosine,
 }
 
 impl Metric {
-    /// The exact distance, rounded once. For finite numbers it can be infinite, but never NaN.
+    /// Returns the exact distance between two vectors, rounded to `f32` only at the end. For finite
+    /// inputs it can be infinite, but never NaN.
     pub fn distance(self, a: &[f32], b: &[f32]) -> f32 {
         let distance = match self {
             Metric::L2 => sum(a, b, |a, b| (a - b) * (a - b)),
@@ -33,7 +34,8 @@ fn product(a: &[f32], b: &[f32]) -> f64 {
     sum(a, b, |a, b| a * b)
 }
 
-/// Sums in `f64`, where products of `f32` neither overflow nor vanish. Separate sums allow SIMD.
+/// Sums `term` over all dimensions in `f64`, where products of `f32` values cannot overflow or
+/// underflow. Independent accumulators allow SIMD.
 fn sum(a: &[f32], b: &[f32], term: impl Fn(f64, f64) -> f64) -> f64 {
     const WIDTH: usize = 8;
     let length = a.len().min(b.len());

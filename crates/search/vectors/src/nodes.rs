@@ -1,4 +1,4 @@
-//! The numbered slots that hold the codes, and the documents that own them.
+//! Stores quantized vectors in numbered slots, called nodes, and tracks which document owns each.
 
 use roaring::RoaringBitmap;
 
@@ -7,7 +7,7 @@ use crate::rows::Rows;
 
 const CACHE_LINE: usize = 64;
 
-/// An optional number in four bytes.
+/// An optional node or document number, packed into four bytes.
 #[derive(Clone, Copy, Default)]
 struct Link(u32);
 
@@ -54,7 +54,7 @@ impl Nodes {
         }
     }
 
-    /// The number of nodes, including those without a document.
+    /// Returns the number of allocated nodes, including those that no document owns.
     pub fn slots(&self) -> u32 {
         self.owners.len()
     }
@@ -92,7 +92,7 @@ impl Nodes {
         self.free.insert(node);
     }
 
-    /// Makes `node` hold a vector of `document`. Returns its code, which the caller sets.
+    /// Assigns `node` to `document`, and returns its code buffer for the caller to fill.
     pub fn assign(&mut self, node: u32, document: u32) -> &mut [i8] {
         self.firsts.grow_to(document + 1);
         let next = std::mem::replace(&mut self.firsts[document], Link::to(node));
@@ -106,7 +106,7 @@ impl Nodes {
         self.codes.row(node).iter().map(|byte| *byte as u8)
     }
 
-    /// Takes all nodes from a document. They keep their codes.
+    /// Detaches all nodes from `document` and returns them. Their codes are left intact.
     pub fn disown(&mut self, document: u32) -> Vec<u32> {
         let nodes: Vec<u32> = self.of_document(document).collect();
         for &node in &nodes {
@@ -130,7 +130,8 @@ impl Nodes {
         self.owners[node].document.get()
     }
 
-    /// True for exactly one node of each document.
+    /// Returns whether `node` is the last in its document's list, which is true for exactly one
+    /// node per document.
     pub fn is_last_of_document(&self, node: u32) -> bool {
         self.owners[node].next.get().is_none()
     }
@@ -140,8 +141,8 @@ impl Nodes {
         Code::read(self.codes.row(node))
     }
 
-    /// Reads a byte of each cache line of the codes, so that their cache misses overlap.
-    /// A prefetch instruction would need `unsafe`.
+    /// Prefetches the codes of `nodes` by reading one byte per cache line, so that the cache misses
+    /// overlap. A real prefetch instruction would require `unsafe`.
     #[inline]
     pub fn preload(&self, nodes: &[u32]) {
         let mut sum = 0;

@@ -2,7 +2,7 @@
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Rows of equal width. A new row has default values.
+/// A growable table of fixed-width rows. New rows are filled with default values.
 pub(crate) struct Rows<T> {
     chunks: Vec<Vec<T>>,
     width: usize,
@@ -29,7 +29,7 @@ impl<T: Default> Rows<T> {
             }
             let items = &mut self.chunks[chunk];
             if start == items.len() {
-                // The first chunk doubles, so that a small index stays small.
+                // The first chunk grows by doubling, so that a small index uses little memory.
                 let size =
                     if chunk == 0 { self.width.max(2 * start) } else { self.width << self.shift };
                 items.reserve_exact(size - start);
@@ -60,7 +60,7 @@ impl<T: Default> Rows<T> {
     }
 }
 
-/// The first item of a row, for tables with one column.
+/// Indexing returns the first item of a row, which is convenient for single-column tables.
 impl<T: Default> std::ops::Index<u32> for Rows<T> {
     type Output = T;
 

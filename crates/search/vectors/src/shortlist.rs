@@ -1,4 +1,5 @@
-//! Collects the documents that the bounds cannot exclude from a result.
+//! Collects search candidates, which are the documents that cannot be ruled out by their distance
+//! bounds.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -12,7 +13,7 @@ const BATCH: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Goal {
-    /// The count is at least 1.
+    /// Finds the given number of nearest documents, which must be at least 1.
     Nearest(usize),
     Within {
         radius: f32,
@@ -47,11 +48,11 @@ pub(crate) struct Shortlist<'a> {
     pub probe: &'a Probe<'a>,
     pub query: &'a Query,
     pub goal: Goal,
-    /// A vector that is farther than this is not in the result.
+    /// The current distance cutoff. Any vector farther away than this cannot be in the result.
     limit: f32,
-    /// The smallest upper bounds, each of another document.
+    /// The `k` smallest upper bounds seen so far, each from a different document.
     best: BinaryHeap<UpperBound>,
-    /// Documents, with the lower bound of one of their vectors.
+    /// The candidate documents so far, each with the lower distance bound of one of its vectors.
     kept: Vec<(u32, f32)>,
     until_poll: usize,
 }
@@ -67,14 +68,14 @@ impl<'a> Shortlist<'a> {
         Shortlist { nodes, probe, query, goal, limit, best, kept, until_poll: 0 }
     }
 
-    /// The document of a node, if it has one and the filter accepts it.
+    /// Returns the document that owns `node`, if there is one and it passes the filter.
     #[inline]
     pub fn accepted(&self, node: u32) -> Option<u32> {
         let document = self.nodes.document(node)?;
         self.probe.among.is_none_or(|among| among.contains(document)).then_some(document)
     }
 
-    /// Considers all vectors that the filter accepts.
+    /// Compares the query with every vector that passes the filter.
     pub fn scan(&mut self) -> Result<(), VectorError> {
         let nodes = self.nodes;
         match self.probe.among {
@@ -85,7 +86,8 @@ impl<'a> Shortlist<'a> {
         }
     }
 
-    /// Considers the accepted ones of these nodes. No node may come twice in a search.
+    /// Compares the query with those of `nodes` that pass the filter. A node must not be passed
+    /// twice in one search.
     pub fn consider(&mut self, mut nodes: impl Iterator<Item = u32>) -> Result<(), VectorError> {
         loop {
             let mut batch = [0; BATCH];
@@ -131,7 +133,8 @@ impl<'a> Shortlist<'a> {
         }
     }
 
-    /// Narrows the bounds of the remaining documents, and sorts them.
+    /// Computes tighter bounds for the remaining candidates, and returns them sorted by lower
+    /// bound.
     pub fn finish(mut self) -> Result<Vec<Candidate>, VectorError> {
         let nodes = self.nodes;
         let mut kept = std::mem::take(&mut self.kept);

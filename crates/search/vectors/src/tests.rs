@@ -1,4 +1,4 @@
-//! Brute force is the model of all these tests.
+//! Tests that compare the vector index with a brute-force search.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use crate::{Candidate, GraphOptions, Metric, Probe, Shape, VectorError, VectorIn
 
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 const GRAPH: Option<GraphOptions> = Some(GraphOptions { m: 8, ef_construction: 64 });
-/// Enough vectors that a search with the default effort uses the graph.
+/// A number of vectors large enough that a search with default parameters uses the graph instead of
+/// a scan.
 const LARGE: u32 = 3000;
 
 /// An index and its exact vectors.
@@ -63,7 +64,8 @@ impl Model {
         self.index.graph().inspect(|graph| graph.check());
     }
 
-    /// Loads the documents again, with other numbers.
+    /// Simulates a restart by restoring the `saved` graph and adding the documents again under
+    /// different numbers.
     fn restart(&mut self, saved: &[u8]) {
         self.index = VectorIndex::resume(self.shape, saved);
         self.documents =
@@ -81,7 +83,7 @@ impl Model {
         distances.inspect(|distance| assert!(!distance.is_nan())).fold(f32::INFINITY, f32::min)
     }
 
-    /// The sorted distances of all accepted documents.
+    /// Returns the sorted exact distances of all documents that pass the filter.
     fn truth(&self, probe: &Probe<'_>) -> Vec<f32> {
         let accepted =
             self.documents.keys().filter(|&&d| probe.among.is_none_or(|a| a.contains(d)));
@@ -90,7 +92,7 @@ impl Model {
         distances
     }
 
-    /// Checks what holds for each result, and returns its sorted exact distances.
+    /// Checks the invariants of a search result, and returns its exact distances in sorted order.
     fn verify(&self, probe: &Probe<'_>, found: &[Candidate]) -> Vec<f32> {
         assert!(found.is_sorted_by_key(|candidate| candidate.at_least));
         let mut seen = RoaringBitmap::new();
@@ -255,7 +257,8 @@ fn recall_survives_filters_and_churn() {
             model.finish_work();
         }
         model.assert_recall(None, &mut vector);
-        // A search that misses something has used the graph.
+        // Imperfect recall at a low effort proves that the search used the graph rather than a
+        // scan.
         let hasty = |_| model.recall_of(&Probe { effort: Some(10), ..probe(&vector(), None) }, 10);
         let recall = (0..40).map(hasty).sum::<f64>() / 40.0;
         assert!((0.5..1.0).contains(&recall), "{recall} {metric:?}");

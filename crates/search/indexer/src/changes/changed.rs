@@ -1,4 +1,4 @@
-//! What a write means for indexes.
+//! Determines which key or collection must be reindexed after a write to the store.
 
 use aryavarth::KeyspaceNumber;
 use aryavarth_query::Schema;
@@ -6,10 +6,10 @@ use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_types::elements::{CollectionId, ElementRef, Part};
 
-/// The elements of hashes and JSON documents. Each command writes the root of a JSON document, but a
-/// snapshot or a repair may write its nodes later.
+/// The kinds of element records that make up hashes and JSON documents. JSON nodes are included
+/// because, although every command writes the root, a snapshot or repair may write the nodes later.
 const PARTS: [Part; 4] = [Part::Owner, Part::Names, Part::Expiring, Part::Nodes];
-/// Memory of a key in a set, besides its bytes.
+/// Memory overhead of a key in a set, in bytes, excluding the key itself.
 pub(super) const OVERHEAD: usize = 64;
 
 pub(crate) type Key = Box<[u8]>;
@@ -17,12 +17,14 @@ pub(crate) type Key = Box<[u8]>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Changed {
     Key(KeyspaceNumber, Key),
-    /// An element has changed. Another one, the owner, names the key of the collection.
+    /// An element of a collection has changed. The collection's key must be looked up in its owner
+    /// record.
     Collection(CollectionId),
 }
 
 impl Changed {
-    /// `None` if a write cannot change a document.
+    /// Returns the key or collection that a write affects, or `None` if it cannot change a
+    /// document.
     pub fn of((keyspace, key): (KeyspaceNumber, &[u8])) -> Option<Changed> {
         if keyspace != ELEMENTS.number {
             return Some(Changed::Key(keyspace, key.into()));

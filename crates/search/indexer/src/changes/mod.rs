@@ -1,11 +1,14 @@
-//! Brings each index the keys that it must read: those that writers change, and those of a scan.
+//! Tells each index which keys it must read, because they were written or were found by a scan.
+//!
+//! A writer marks a key as pending directly if only a few indexes cover it. Other keys, and changes
+//! to collection elements, go to a shared queue and are delivered later.
 //!
 //! ```text
 //!  a key of a few indexes ──────────────────────────────┬─▶ by its prefix ─▶ pending keys of an index
 //!  a key of many; an element ─▶ undelivered ─▶ deliver ─┘
 //! ```
 //!
-//! So the cost of a write does not grow with the number of indexes.
+//! As a result, the cost of a write does not grow with the number of indexes.
 
 mod changed;
 mod pending;
@@ -28,14 +31,15 @@ pub(crate) use self::scan::{STEP, Scan, scan_step};
 use self::undelivered::Undelivered;
 use crate::error::Result;
 
-/// Maximum number of indexes to which a writer delivers a key by itself.
+/// Maximum number of indexes that a writer notifies directly. A key covered by more is queued for
+/// later delivery.
 const FEW: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Changes {
     routes: RwLock<Routes>,
     undelivered: Mutex<Undelivered>,
-    /// Held for a step of the scan, and while an index joins it.
+    /// Held during each step of the shared key scan, and while an index joins that scan.
     scanning: Mutex<()>,
 }
 
@@ -69,7 +73,8 @@ impl Watcher for Changes {
 
 impl Changes {
     pub fn subscribe(&self, inbox: &Inbox) {
-        // Writers wait for the lock, and an index may have thousands of prefixes.
+        // Take the lock separately for each prefix, because it blocks writers and an index may have
+        // many prefixes.
         inbox.prefixes().for_each(|prefix| self.routes.write().add(prefix, inbox));
     }
 
@@ -77,12 +82,14 @@ impl Changes {
         inbox.prefixes().for_each(|prefix| self.routes.write().remove(prefix, inbox));
     }
 
-    /// Afterwards, each change that the store has reported before the call is pending, or was read.
+    /// Delivers queued changes to the indexes. On return, every change that the store reported
+    /// before the call is either pending or already indexed.
     pub fn deliver(&self, data: &Data) -> Result<()> {
         let mut pass = self.undelivered.lock().begin_pass();
         loop {
             let Some(batch) = self.undelivered.lock().next_batch(&mut pass) else { return Ok(()) };
-            // A snapshot has the changes that were reported before it, and so their owners.
+            // Take the snapshot after fetching the batch, so that it includes those changes and
+            // their collections' owner records.
             let snapshot = data.snapshot()?;
             for changed in batch {
                 match &changed {
@@ -92,7 +99,8 @@ impl Changes {
                             snapshot.get(data.databases().elements(), id.key(Part::Owner, &[]));
                         let routes = self.routes.read();
                         match owner {
-                            // Any key may have changed.
+                            // With a corrupt owner record, the changed key is unknown, so the
+                            // indexes must assume that any key has changed.
                             Err(aryavarth::Error::Corrupt { .. }) => routes.note_gap(),
                             owner => owner?
                                 .as_deref()

@@ -1,4 +1,5 @@
-//! The keys that have changed since an index read them. Writers add to them while the store is locked.
+//! Tracks the keys that have changed since an index last read them. Writers add keys while holding
+//! the store's lock.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,17 +15,20 @@ use parking_lot::{Mutex, MutexGuard};
 use super::changed::OVERHEAD;
 use super::{Key, STEP, Scan};
 
-/// Maximum memory of the pending keys of an index, in bytes. Above it, all keys are read again.
+/// Maximum memory for one index's pending keys, in bytes. If it is exceeded, the index is rebuilt
+/// from a full scan.
 const MAX_BYTES: usize = 64 << 20;
-/// The same for all indexes together, as each has its own copy of a key.
+/// Maximum memory for the pending keys of all indexes combined, in bytes. Each index stores its own
+/// copy of a key.
 const MAX_OF_ALL: usize = 128 << 20;
-/// Bytes that an index may always use, so that a small one outlasts a flood of keys for others.
+/// Bytes of pending keys that each index may always use, so that a flood of writes to other indexes
+/// does not force a small one to be rebuilt.
 const GUARANTEED: usize = 64 << 10;
 
-/// The memory of the pending keys of all indexes, in bytes.
+/// A shared counter of the memory used by the pending keys of all indexes, in bytes.
 pub(crate) type PendingMemory = Arc<AtomicUsize>;
 
-/// The keys that one index has yet to read. Clones share them, and are equal.
+/// A shared handle to the keys that one index has yet to read. Handles are compared by identity.
 #[derive(Clone)]
 pub(crate) struct Inbox(Arc<Unread>);
 
@@ -47,7 +51,7 @@ impl Inbox {
         self.0.schema.prefixes.iter().map(Vec::as_slice)
     }
 
-    /// Writers wait for this lock.
+    /// Locks the pending keys. Hold the lock only briefly, because it blocks writers.
     pub fn lock(&self) -> MutexGuard<'_, Pending> {
         self.0.pending.lock()
     }
@@ -56,7 +60,8 @@ impl Inbox {
         self.0.scan.lock()
     }
 
-    /// The pending keys. Some that are added meanwhile may be among them.
+    /// Returns a copy of the pending keys. Keys that are added concurrently may or may not be
+    /// included.
     pub fn copy(&self) -> Vec<Key> {
         let mut keys = Vec::new();
         loop {
@@ -92,15 +97,16 @@ impl PartialEq for Inbox {
 impl Eq for Inbox {}
 
 pub(crate) struct Pending {
-    /// The keyspace whose keys are noted.
+    /// The keyspace whose changes are tracked.
     pub keyspace: KeyspaceNumber,
-    /// Not a hash table, whose growth would stop the writers.
+    /// The changed keys. A B-tree is used because resizing a hash table would stall writers.
     keys: BTreeSet<Key>,
     bytes: usize,
     total: PendingMemory,
-    /// Whether changes are missing, so that the index must begin again.
+    /// Whether some changes were not recorded, in which case the index must be rebuilt.
     pub has_gap: bool,
-    /// The lowest memory limit that a key has exceeded. With a higher one, the index must begin again.
+    /// The lowest per-key memory limit that caused a key to be skipped. If the limit is raised, the
+    /// index must be rebuilt.
     pub exceeded_key_limit: Option<usize>,
 }
 
@@ -131,7 +137,7 @@ impl Pending {
         self.keys.len()
     }
 
-    /// Removes up to `most` keys. Removing all takes no time.
+    /// Removes and returns up to `most` keys. Taking all of them is a constant-time operation.
     pub fn take(&mut self, most: usize) -> BTreeSet<Key> {
         if most >= self.keys.len() {
             self.release(self.bytes);

@@ -1,4 +1,4 @@
-//! Finds the indexes that cover a key: one lookup for each length that a prefix has.
+//! Finds the indexes whose prefixes match a key, using one lookup per distinct prefix length.
 
 use std::collections::BTreeMap;
 
@@ -39,12 +39,13 @@ impl Routes {
         self.all.iter()
     }
 
-    /// Lets all indexes read all keys again.
+    /// Marks every index as having missed changes, which forces it to be rebuilt.
     pub fn note_gap(&self) {
         self.all().for_each(|inbox| inbox.lock().has_gap = true);
     }
 
-    /// An index comes once for each of its prefixes that the key has.
+    /// Returns the indexes that cover `key`. An index appears once for each of its prefixes that
+    /// matches.
     pub fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Inbox> {
         let lengths = self.by_length.range(..=key.len());
         lengths

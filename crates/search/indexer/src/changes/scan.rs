@@ -1,5 +1,5 @@
-//! One scan of all keys for all indexes that are being built. It goes in a circle: an index joins at the
-//! current position, and leaves when the scan has passed that again.
+//! A single key scan shared by all indexes that are being built. The scan is circular: an index
+//! joins at the current position, and is finished when the scan wraps around to it.
 
 use aryavarth::{Keyspace, ScanPosition};
 use aryavarth_query::Source;
@@ -10,15 +10,16 @@ use crate::moment::is_document;
 
 /// Number of keys that one step reads. Searches run between steps.
 pub(crate) const STEP: usize = 256;
-/// An index with more unread keys falls behind, and then scans by itself.
+/// Maximum backlog of scanned keys per index. An index that reaches it drops out of the shared scan
+/// and continues at its own pace.
 const MAX_FOUND: usize = 4 * STEP;
 
-/// What an index must read before it has all keys.
+/// The progress of an index's initial scan, including keys that were found but not yet indexed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Scan {
     #[prost(uint64, tag = 1)]
     position: u64,
-    /// Number of positions that it has not passed.
+    /// The number of scan positions that remain to be visited.
     #[prost(uint64, tag = 2)]
     left: u64,
     #[prost(bytes = "vec", repeated, tag = 3)]
@@ -30,7 +31,8 @@ fn positions() -> u64 {
 }
 
 impl Scan {
-    /// 100 once all keys were taken.
+    /// Returns the progress of the scan as a percentage, which reaches 100 only when all found keys
+    /// have been taken.
     pub fn percent(&self) -> usize {
         let is_done = self.left == 0 && self.found.is_empty();
         (99 - self.left * 99 / positions()) as usize + usize::from(is_done)
@@ -40,7 +42,7 @@ impl Scan {
         self.found.extend(keys.into_iter().map(Into::into));
     }
 
-    /// Removes up to `most` keys.
+    /// Removes and returns up to `most` of the keys that the scan has found.
     pub fn take(&mut self, most: usize) -> impl Iterator<Item = Key> + use<> {
         let taken = match self.found.len().saturating_sub(most) {
             0 => std::mem::take(&mut self.found),
@@ -51,8 +53,8 @@ impl Scan {
 }
 
 impl Changes {
-    /// Replaces the pending keys of an index, and lets it read all keys. `barrier` waits for the writes
-    /// that were reported before.
+    /// Resets an index's pending keys and starts a full scan for it. `barrier` must wait until all
+    /// previously reported writes have been applied.
     pub fn begin_scan(
         &self,
         inbox: &Inbox,
@@ -61,7 +63,7 @@ impl Changes {
     ) -> Result<()> {
         let _scanning = self.scanning.lock();
         let old = std::mem::replace(&mut *inbox.lock(), new);
-        // Not under the lock, for which writers wait.
+        // Free the old keys outside the lock, which blocks writers.
         drop(old);
         barrier().inspect_err(|_| inbox.lock().has_gap = true)?;
         let running =
@@ -71,7 +73,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Does a step of the scan if the index lacks keys to read. All indexes at its position get theirs.
+    /// Advances the scan by one step if this index has run out of keys. All other indexes at the
+    /// same position receive their keys too.
     pub fn scan_for(&self, inbox: &Inbox, keyspace: &Keyspace) -> Result<()> {
         let _scanning = self.scanning.lock();
         let due = Some(inbox.scan()).filter(|it| it.left > 0 && it.found.is_empty());
@@ -88,7 +91,8 @@ impl Changes {
         let mut riders = Vec::from_iter(self.inboxes().iter().filter(is_here).cloned());
         riders.retain(|rider| rider.scan().found.len() < MAX_FOUND);
         riders.sort();
-        // The keys first: a checkpoint may copy a scan at any time.
+        // Deliver the keys before advancing the position, because a checkpoint may copy the scan
+        // state at any time.
         for (key, source) in found {
             let covering = Vec::from_iter(self.routes.read().covering(&key).cloned());
             for rider in covering
@@ -109,7 +113,8 @@ impl Changes {
     }
 }
 
-/// Adds the next hashes and JSON documents to `found`. Returns where the scan continues.
+/// Scans one batch of keys and adds the hashes and JSON documents to `found`. Returns the next
+/// position, or `None` at the end.
 pub(crate) fn scan_step(
     keyspace: &Keyspace,
     position: ScanPosition,

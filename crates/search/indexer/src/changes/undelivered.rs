@@ -1,31 +1,32 @@
-//! Changes that are noted once for all indexes. A change stays here until they have it, so several threads
-//! can deliver at the same time.
+//! A queue of changes shared by all indexes. A change is removed only after it has been delivered,
+//! so several threads can deliver concurrently.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::{Changed, STEP};
 
-/// Maximum memory, in bytes. Keys may use only a part: a writer can deliver them by itself.
+/// Maximum memory for undelivered changes, in bytes. Plain keys have a lower limit, because a
+/// writer can deliver them directly instead.
 const MAX_BYTES: usize = 32 << 20;
 const MAX_WITH_KEYS: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Undelivered {
-    /// With the values of `clock` at their first and their last write.
+    /// The queued changes, each with the logical `clock` values of its first and last write.
     changes: BTreeMap<Changed, [u64; 2]>,
     clock: u64,
     bytes: usize,
 }
 
-/// A visit of all changes that existed at its start.
+/// A cursor over all changes that were queued when a delivery pass began.
 pub(super) struct Pass {
     start: u64,
     next: Bound<Changed>,
 }
 
 impl Undelivered {
-    /// Returns false if there is no room.
+    /// Queues a change. Returns false if the queue is full.
     pub fn add(&mut self, changed: Changed) -> bool {
         self.clock += 1;
         let most = if matches!(changed, Changed::Key(..)) { MAX_WITH_KEYS } else { MAX_BYTES };

@@ -1,4 +1,4 @@
-//! One step of an index towards the store.
+//! Brings an index up to date with the store, one step at a time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +17,13 @@ use crate::key_memory::KeyMemory;
 use crate::moment::Moment;
 use crate::supervisor::Supervisor;
 
-/// Maximum number of failed keys of each kind that the log names until the next scan.
+/// Maximum number of failed keys that are logged for each kind of failure, until the index is next
+/// rebuilt.
 const MAX_LOGGED: usize = 20;
 
 impl LiveIndex {
-    /// Does one step of loading, or reads up to `most` changed keys. Returns the moment that the index then
-    /// equals, if that was all.
+    /// Performs one step of the initial load, or reindexes up to `most` changed keys. If the index
+    /// has fully caught up, returns the snapshot that it now matches.
     pub(super) fn advance<'m>(
         &self,
         state: &mut State,
@@ -61,7 +62,8 @@ impl LiveIndex {
             state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
             state.phase = Phase::Following;
             tracing::info!(index = %self.name.escape_ascii(), documents = state.index.documents(), "search index ready");
-            // Unless writes follow, it is flushed and merged at once.
+            // Mark the index as idle, so that it is flushed and merged immediately unless more
+            // writes arrive.
             state.activity = Default::default();
             self.storage.note_change();
         }
@@ -69,7 +71,8 @@ impl LiveIndex {
         Ok(None)
     }
 
-    /// Empties the index. Its graphs are kept, as building them takes far longer than the scan.
+    /// Empties the index and starts a full scan. The vector graphs are kept, because rebuilding
+    /// them takes far longer than the scan.
     fn begin_scan(&self, state: &mut State, supervisor: &dyn Supervisor<'_>) -> Result<()> {
         tracing::info!(index = %self.name.escape_ascii(), "building search index");
         let phase = std::mem::replace(&mut state.phase, Phase::Loading);
@@ -77,7 +80,8 @@ impl LiveIndex {
         self.is_too_large.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
         let new = Pending::new(supervisor.keyspace().number(), self.usage.pending_bytes());
-        // A write that was not noted may still be applied. A snapshot waits for it.
+        // A write that is not in the new pending set may still be in progress. Taking a snapshot
+        // waits until it has been applied.
         self.changes
             .begin_scan(&self.inbox, new, || Ok(supervisor.data().snapshot().map(drop)?))?;
         let index = state.recovery.on_graphs(("loading", &self.name), || {
@@ -95,7 +99,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Reads `keys`, and up to `most` pending ones. After an error, the unread ones are pending.
+    /// Indexes `keys` and up to `most` pending keys. On error, the unprocessed keys are marked as
+    /// pending.
     fn read_pending<'m>(
         &self,
         state: &mut State,
@@ -106,13 +111,13 @@ impl LiveIndex {
         let mut taken = self.inbox.lock().take(most);
         keys.append(&mut taken);
         let outcome = self.read_changes(state, supervisor, &mut keys, most);
-        // Writers wait for the lock, so it is released after each.
+        // Take the lock separately for each key, because it blocks writers.
         keys.into_iter().for_each(|unread| self.inbox.lock().add(unread));
         outcome
     }
 
-    /// Reads `keys` and removes them. Also reads the changes that the store does not report: expiry, and the
-    /// writes of a transaction.
+    /// Indexes `keys`, removing each from the set when it is done. Also handles changes that the
+    /// store does not report, namely expirations and uncommitted writes.
     fn read_changes<'m>(
         &self,
         state: &mut State,
@@ -122,7 +127,8 @@ impl LiveIndex {
     ) -> Result<Moment<'m>> {
         let moment = supervisor.moment()?;
         let mut pending = self.inbox.lock();
-        // After `SWAPDB`, other keys are read. A second one must not hide that.
+        // After `SWAPDB`, this reads keys from a different keyspace. Force a rebuild now, because a
+        // second `SWAPDB` would hide the mismatch.
         pending.has_gap |= pending.keyspace != moment.keyspace.number();
         drop(pending);
         if most == usize::MAX {
@@ -143,7 +149,8 @@ impl LiveIndex {
                 if matches!(state.phase, Phase::Following) {
                     self.usage.note_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
-                // Otherwise vectors that are replaced faster than the graph is repaired would double its memory.
+                // Reclaim deleted vectors first. Otherwise, replacing vectors faster than the graph
+                // is repaired would double its memory.
                 if state.recovery.builds_graphs()
                     && state
                         .recovery
@@ -162,7 +169,8 @@ impl LiveIndex {
         }
     }
 
-    /// `names` are the fields that the schema needs.
+    /// Reads one key from the snapshot and updates its document. `names` are the hash fields that
+    /// the schema needs.
     fn read_key(
         &self,
         state: &mut State,
@@ -193,14 +201,16 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Logs a key that is left out, once in each scan. `exceeded` is its memory limit, if that is the reason.
+    /// Logs a key that could not be indexed, at most once per rebuild. `exceeded` is the per-key
+    /// memory limit, if that was the cause.
     fn note_failed(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
         let logged = &mut state.logged[usize::from(exceeded.is_some())];
         let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
         let index = self.name.escape_ascii();
         let key = key[..key.len().min(128)].escape_ascii();
         if let Some(limit) = exceeded {
-            // The setting may have risen since an earlier key was refused.
+            // Keep the lowest limit, because the setting may have been raised since an earlier key
+            // was rejected.
             let lowest = &mut self.inbox.lock().exceeded_key_limit;
             *lowest = Some(lowest.map_or(limit, |it| it.min(limit)));
         }

@@ -1,12 +1,16 @@
-//! One index, and how it catches up with the store.
+//! A search index that is kept in sync with the store.
+//!
+//! A search needs an index that exactly matches one snapshot, even though writes continue. The
+//! index catches up in four steps:
 //!
 //! ```text
 //!  take the pending keys ─▶ snapshot ─▶ copy the keys that are pending now ─▶ read all from the snapshot
 //! ```
 //!
-//! The store reports a key before a snapshot can have its change. So the index then equals the snapshot.
-//! The copied keys stay pending, as the snapshot may lack their changes. So do those of a transaction,
-//! which may never be committed.
+//! The store reports a changed key before any snapshot can contain the change, so after these steps
+//! the index matches the snapshot. The copied keys remain pending, because the snapshot may not
+//! include their latest changes. Keys written by an open transaction also remain pending, because
+//! it may never commit.
 
 mod advance;
 mod recovery;
@@ -36,27 +40,28 @@ use crate::storage::Storage;
 use crate::supervisor::Supervisor;
 use crate::usage::Usage;
 
-/// How long background work waits for a search. Other searches and indexes wait meanwhile.
+/// How long background work waits for a search to release the index. It is short because other
+/// searches and indexes are delayed in the meantime.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Interval between checks of its timeout while a search waits for another one.
+/// Interval at which a search checks its timeout while it waits for the index lock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the saving of an index waits for searches.
+/// How long to wait for the index lock when saving the index.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct LiveIndex {
     pub(crate) name: Vec<u8>,
     pub(crate) schema: Arc<Schema>,
     pub(crate) usage: Usage,
-    /// The arguments of its definition.
+    /// The `FT.CREATE` arguments that define the index.
     words: OwnedRequest,
     inbox: Inbox,
     changes: Arc<Changes>,
     storage: Arc<Storage>,
     state: RwLock<State>,
-    /// Number of searches that wait for `state`.
+    /// The number of searches that are waiting to lock `state`.
     waiting: AtomicUsize,
-    /// 100 once the scan has ended.
+    /// The progress of the initial scan as a percentage, which is 100 once it has finished.
     percent: AtomicUsize,
     is_too_large: AtomicBool,
     has_failed: AtomicBool,
@@ -67,23 +72,25 @@ struct State {
     phase: Phase,
     recovery: Recovery,
     activity: Activity,
-    /// Hashes of the failed keys in the log: those with invalid or too long values, and those that lack memory.
+    /// Hashes of the keys whose indexing failure has been logged: one set for invalid or oversized
+    /// values, and one for keys that exceeded the memory limit.
     logged: [BTreeSet<u64>; 2],
 }
 
 enum Phase {
-    /// The scan has not begun. It uses these graphs.
+    /// The initial scan has not started yet. It will reuse the given saved graphs.
     New(SavedGraphs),
-    /// It reads the keys of a scan, or those that its files lack.
+    /// The index is reading the keys from its initial scan, or the keys missing from its restored
+    /// files.
     Loading,
     Following,
-    /// The index has exceeded this limit, and is empty.
+    /// The index was emptied because it exceeded the given memory limit.
     TooLarge(usize),
-    /// The index has panicked too often, and is empty.
+    /// The index was emptied because it panicked too often.
     Failed,
 }
 
-/// An index that equals a moment. No thread changes it meanwhile.
+/// A read lock on an index, together with the store snapshot that the index matches.
 pub struct Reading<'l, 'm> {
     state: RwLockReadGuard<'l, State>,
     pub moment: Moment<'m>,
@@ -95,21 +102,21 @@ impl Reading<'_, '_> {
     }
 }
 
-/// For operators.
+/// The state of a search index, as reported to operators.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Status {
-    /// In bytes.
+    /// The memory used by the index, in bytes.
     pub memory: usize,
-    /// The length of its files, in bytes.
+    /// The total size of the index's files, in bytes.
     pub files: usize,
-    /// Of the scan of all keys.
+    /// The progress of the initial key scan, as a percentage.
     pub percent: usize,
     pub pending: usize,
-    /// An estimate of the time that the pending keys will take.
+    /// The estimated time needed to index the pending keys.
     pub lag: Duration,
-    /// Whether it is empty, and not being built, for lack of memory.
+    /// Whether the index was emptied for lack of memory and is not being rebuilt.
     pub is_too_large: bool,
-    /// Whether it is empty, and not being built, after several panics.
+    /// Whether the index was emptied after repeated panics and is not being rebuilt.
     pub has_failed: bool,
 }
 
@@ -172,20 +179,20 @@ impl LiveIndex {
         }
     }
 
-    /// Whether a search waits for the lock of the index.
+    /// Returns whether any search is waiting for the index lock.
     pub(crate) fn is_awaited(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Lets the index read all keys again.
+    /// Schedules a rebuild of the index from a full scan.
     pub(crate) fn rebuild(&self) {
         self.inbox.lock().has_gap = true;
     }
 
-    /// Catches up with the store, and locks the index for a search.
+    /// Brings the index up to date with the store, and locks it for a search.
     ///
     /// # Errors
-    /// Those of `supervisor`. If a key cannot be read, or the index is too large.
+    /// Fails if `supervisor` aborts the work, a key cannot be read, or the index is too large.
     pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
         self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
             (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
@@ -199,7 +206,8 @@ impl LiveIndex {
         let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
         if matches!(state.phase, Phase::Following) {
             let moment = supervisor.moment()?;
-            // An error is met again below.
+            // Errors can be ignored on this fast path, because the slow path below encounters them
+            // again.
             let is_current = self.changes.deliver(supervisor.data()).is_ok()
                 && !self.is_behind(
                     &state.index,
@@ -223,7 +231,7 @@ impl LiveIndex {
                     return Ok(Reading { state: RwLockWriteGuard::downgrade(state), moment });
                 }
                 Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
-                // The next step begins to rebuild it.
+                // The index is corrupt, and the next iteration starts rebuilding it.
                 Err(_) if state.index.corruption().is_some() => supervisor.check()?,
                 Err(IndexerError::Panicked(_)) => self.discard(&mut state),
                 Err(error) => return Err(error),
@@ -232,7 +240,7 @@ impl LiveIndex {
         }
     }
 
-    /// Calls `lock` until it succeeds, or the work must end.
+    /// Retries `lock` until it succeeds or `supervisor` aborts the work.
     fn wait_for<G>(
         &self,
         supervisor: &dyn Supervisor<'_>,
@@ -251,7 +259,7 @@ impl LiveIndex {
         outcome
     }
 
-    /// Does one step of background work. Returns whether there was any.
+    /// Performs one step of background indexing. Returns whether there was any work to do.
     pub(crate) fn work(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
         let now = || supervisor.data().now().0;
@@ -276,7 +284,8 @@ impl LiveIndex {
         let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
         let advanced =
             if is_behind { self.advance(&mut state, supervisor, STEP) } else { Ok(None) };
-        // Also while keys keep changing, or the graph would never be built.
+        // Maintain the graphs even when keys are still pending, because under constant writes they
+        // would otherwise never be built.
         match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
             Err(IndexerError::Panicked(_)) => self.discard(&mut state),
             outcome => outcome?,
@@ -292,7 +301,7 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Empties an index whose change has panicked, as it may be inconsistent.
+    /// Empties the index after a panic during an update, which may have left it inconsistent.
     fn discard(&self, state: &mut State) {
         let index = self.name.escape_ascii();
         if state.recovery.may_rebuild() {
@@ -305,9 +314,10 @@ impl LiveIndex {
         }
     }
 
-    /// Lets an index that was too large or has failed begin again: it may have other keys by now.
+    /// Restarts an index that was too large or has failed, because its keys may have changed since
+    /// then.
     pub fn retry(&self) {
-        // Another index may be locked for long.
+        // Check the flags before locking, because a healthy index may be locked for a long time.
         if !self.is_too_large.load(Ordering::Relaxed) && !self.has_failed.load(Ordering::Relaxed) {
             return;
         }
@@ -317,7 +327,7 @@ impl LiveIndex {
         }
     }
 
-    /// Empties the index for lack of memory, unless a search uses it.
+    /// Empties the index to free memory, unless a search is using it.
     pub(crate) fn try_evict(&self, limit: usize) {
         if let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT)
             && self.usage.total_memory() > limit
@@ -326,7 +336,8 @@ impl LiveIndex {
         }
     }
 
-    /// Calls `take` with the index, if it has all keys and is not locked for long. `None` after a panic, too.
+    /// Calls `take` with the index if it is fully built. Returns `None` if it is not, if the lock
+    /// times out, or if `take` panics.
     pub(crate) fn if_complete<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
         let state = self.state.try_read_for(SAVE_TIMEOUT)?;
         let name = self.name.escape_ascii();
@@ -334,7 +345,8 @@ impl LiveIndex {
         matches!(state.phase, Phase::Following).then(take)?
     }
 
-    /// Whether the index must read all keys again. `limit` is that of all indexes.
+    /// Returns whether the index must be rebuilt from a full scan. `limit` is the memory limit for
+    /// all indexes.
     fn has_gap(&self, keyspace: &Keyspace, limit: usize) -> bool {
         let pending = self.inbox.lock();
         pending.has_gap
@@ -342,7 +354,7 @@ impl LiveIndex {
             || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::limit_under(limit))
     }
 
-    /// Whether a complete index must read keys before it equals the store at the time `now`.
+    /// Returns whether a fully built index must read more keys to match the store at time `now`.
     fn is_behind(&self, index: &Index, keyspace: &Keyspace, now: u64, limit: usize) -> bool {
         let has_pending = self.inbox.lock().len() > 0;
         has_pending
@@ -351,8 +363,9 @@ impl LiveIndex {
             || index.corruption().is_some()
     }
 
-    /// Empties the index if it has grown, and all together exceed the limit. A complete index that stays within an
-    /// equal share of the limit is kept: the background thread then empties the largest one.
+    /// Updates the memory statistics, and empties the index if it has grown while the total exceeds
+    /// `limit`. A fully built index within its equal share of the limit is spared, and the
+    /// background thread empties the largest index instead.
     fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
         let before = self.usage.memory();
         self.usage.count(Some(&state.index));
@@ -366,7 +379,8 @@ impl LiveIndex {
     }
 
     fn empty(&self, state: &mut State, phase: Phase) {
-        // First, as freeing takes long, and another index could be emptied meanwhile.
+        // Update the memory total first. Freeing the index is slow, and another index could
+        // otherwise be evicted needlessly.
         self.usage.count(None);
         self.storage.note_change();
         *self.inbox.scan() = Scan::default();
@@ -374,7 +388,7 @@ impl LiveIndex {
         state.phase = phase;
         self.inbox.lock().has_gap = true;
         let unread = self.inbox.lock().take(usize::MAX);
-        // Not under the lock, for which writers wait.
+        // Free the pending keys outside the lock, which blocks writers.
         drop(unread);
         self.percent.store(0, Ordering::Relaxed);
     }

@@ -1,12 +1,13 @@
-//! Contains the panics of changes of an index, and remembers how to avoid them.
+//! Catches panics during index updates, and remembers their causes so that they do not recur.
 //!
-//! | a panic in | the index | from then on |
+//! | panic during | effect on the index | afterwards |
 //! |---|---|---|
-//! | the change of a key | is rebuilt | that content of the key fails; each key is tried on an empty index first |
-//! | such a trial | stays | the key fails |
-//! | work on a graph | is rebuilt | after the second one, no vector is linked, and searches scan them |
+//! | the update of a key | rebuilt | that content of the key is rejected, and every key is first tried on an empty index |
+//! | a trial on an empty index | none | the key is recorded as failed |
+//! | graph maintenance | rebuilt | after the second panic, vectors are no longer linked and searches scan them |
 //!
-//! So one rebuild is enough for any number of values that cause a panic by themselves.
+//! A single rebuild therefore suffices for any number of values that panic regardless of the
+//! index's content.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,31 +19,34 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::Result;
 
-/// Number of rebuilds after which an index stays empty for a while.
+/// Number of rebuilds after panics before an index is left empty for a while.
 const MAX_REBUILDS: usize = 8;
-/// Number of panics after which the graphs get no more work. A saved graph may have caused the first.
+/// Number of panics after which graph maintenance is disabled. One is tolerated, because a saved
+/// graph may have caused it.
 const MAX_GRAPH_PANICS: usize = 2;
-/// Maximum number of contents that are remembered. Each has cost a rebuild.
+/// Maximum number of remembered documents that caused a panic. Each of them has cost one rebuild.
 const MAX_EXCLUDED: usize = 1024;
 
 const KEY_FAILURE: &str = "internal error: indexing this key panicked; see the server's log";
 const GRAPH_FAILURE: &str = "internal error: building a graph panicked; see the server's log";
 
-/// What the panics of one index have shown. It outlasts the rebuilds.
+/// The panic history of one index, which is kept across rebuilds.
 #[derive(Default)]
 pub(crate) struct Recovery {
     rebuilds: usize,
     graph_panics: usize,
     tries_first: bool,
-    /// The [`fingerprint`]s of the keys that have panicked in the index itself.
+    /// The [`fingerprint`]s of documents that caused a panic in the real index, as opposed to a
+    /// trial.
     excluded: BTreeSet<u128>,
 }
 
 impl Recovery {
-    /// Replaces the document of a key by what `read` returns. `name` is that of the index.
+    /// Replaces the document for `key` with the result of `read`, catching any panic. `name` is the
+    /// name of the index.
     ///
     /// # Errors
-    /// Those of `read`. After [`Panicked`], the index must be discarded.
+    /// Fails if `read` fails or the update panics. After [`Panicked`], the index must be discarded.
     pub fn set(
         &mut self,
         (name, index): (&[u8], &mut Index),
@@ -75,7 +79,8 @@ impl Recovery {
         };
         if outcome.is_err() {
             self.tries_first = true;
-            // An error must not hide the panic. The key then panics once more.
+            // Ignore a read error so that it does not mask the panic. The key will then just panic
+            // once more.
             if let Ok(Some(document)) = read() {
                 self.exclude(fingerprint(key, &document));
             }
@@ -83,17 +88,19 @@ impl Recovery {
         Ok(outcome??)
     }
 
-    /// Whether the graphs get background work.
+    /// Returns whether background maintenance of the vector graphs is still enabled.
     pub fn builds_graphs(&self) -> bool {
         self.graph_panics < MAX_GRAPH_PANICS
     }
 
-    /// Whether a panic may have left out a key. The next start, perhaps of a repaired build, should try it again.
+    /// Returns whether a key may have been skipped because of a panic. The next startup, which may
+    /// run a fixed build, should retry it.
     pub fn may_exclude_keys(&self) -> bool {
         self.tries_first
     }
 
-    /// Runs a step of work on the graphs of the index `name`. After an error, the index must be discarded.
+    /// Runs an operation on the graphs of the index `name`, catching and counting any panic. After
+    /// an error, the index must be discarded.
     pub fn on_graphs<R>(
         &mut self,
         (step, name): (&str, &[u8]),
@@ -103,14 +110,14 @@ impl Recovery {
             .inspect_err(|_| self.graph_panics += 1)
     }
 
-    /// Lets `FT.INFO` show that a new index will have no graphs.
+    /// If graph maintenance is disabled, records that in a new index so that `FT.INFO` reports it.
     pub fn annotate(&self, index: &mut Index) {
         if !self.builds_graphs() {
             index.note_failure(b"N/A", GRAPH_FAILURE);
         }
     }
 
-    /// Counts a discarded index. Returns whether to rebuild it at once.
+    /// Records that the index was discarded, and returns whether it should be rebuilt immediately.
     pub fn may_rebuild(&mut self) -> bool {
         self.rebuilds = (self.rebuilds + 1) % (MAX_REBUILDS + 1);
         self.rebuilds > 0
@@ -124,7 +131,8 @@ impl Recovery {
     }
 }
 
-/// A hash of a key and its content. The version of a large hash does not change with its fields.
+/// Returns a hash of a key and its content. The record version cannot be used instead, because that
+/// of a large hash does not change when its fields do.
 fn fingerprint(key: &[u8], stored: &Stored) -> u128 {
     let mut hasher = Xxh3::new();
     let mut add = |bytes: &[u8]| {

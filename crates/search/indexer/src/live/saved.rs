@@ -23,7 +23,8 @@ pub(crate) struct SavedLiveIndex {
     keyspace: u32,
     #[prost(message, required, tag = 4)]
     index: SavedIndex,
-    /// All that the segments lack: the rest of a scan, pending keys, and those of the buffer.
+    /// Everything that is missing from the segments: the remainder of the scan, the pending keys
+    /// and the buffered keys.
     #[prost(message, required, tag = 5)]
     unread: Scan,
     #[prost(uint64, optional, tag = 6)]
@@ -32,9 +33,9 @@ pub(crate) struct SavedLiveIndex {
 
 pub(crate) enum Captured {
     Saved(Box<SavedLiveIndex>, Vec<Arc<Segment>>),
-    /// The index must be built after a restart.
+    /// The index cannot be saved, and will be rebuilt after a restart.
     Nothing,
-    /// It is locked, or has segments in memory. The last checkpoint should stay.
+    /// The index is locked or has in-memory segments, so the previous checkpoint should be kept.
     NotNow,
 }
 
@@ -45,7 +46,8 @@ impl SavedLiveIndex {
 }
 
 impl LiveIndex {
-    /// Each change that was delivered before the call is in the segments, or among the unread keys.
+    /// Captures the index for a checkpoint. Every change delivered before this call is either in
+    /// the segments or among the saved unread keys.
     pub(crate) fn capture(&self) -> Captured {
         let Some(state) = self.state.try_read_for(SAVE_TIMEOUT) else { return Captured::NotNow };
         let pending = self.inbox.lock();
@@ -70,7 +72,8 @@ impl LiveIndex {
         Captured::Saved(saved.into(), state.index.segments().to_vec())
     }
 
-    /// Lets a new index continue from a checkpoint. It must then get all changes since.
+    /// Restores a newly created index from a checkpoint. The caller must then deliver all changes
+    /// made since the checkpoint.
     pub(crate) fn resume(&self, saved: SavedLiveIndex, folder: &Arc<Folder>) -> Result<()> {
         let mut state = self.state.write();
         let Phase::New(graphs) = &state.phase else { return Ok(()) };
@@ -84,7 +87,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// The index counts as complete only when it has read the keys that are pending now.
+    /// Moves the pending keys into the initial scan, so that the index is not considered complete
+    /// until it has read them.
     pub(crate) fn load_pending(&self) {
         let _state = self.state.write();
         let mut keys = self.inbox.lock().take(usize::MAX);

@@ -1,4 +1,4 @@
-//! When an index writes its buffer, and how it takes part in a merge.
+//! Decides when an index flushes its write buffer, and runs its segment merges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,28 @@ use super::{LOCK_TIMEOUT, LiveIndex, SAVE_TIMEOUT, State};
 use crate::error::Result;
 use crate::supervisor::Supervisor;
 
-/// Maximum number of documents in a buffer. A restart indexes them again.
+/// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
+/// restart.
 const MAX_BUFFERED: usize = 8192;
-/// A buffer, or a segment in memory, may take 1/n of `search-max-memory`.
+/// A write buffer or an in-memory segment may use 1/n of `search-max-memory`.
 const SHARE: usize = 16;
-/// That limit is at least so many bytes.
+/// Lower bound on the memory limit for a write buffer or an in-memory segment, in bytes.
 const LEAST: usize = 64 << 10;
-/// All buffers together may take the memory of so many full ones.
+/// The combined memory limit for the write buffers of all indexes, as a multiple of one full
+/// buffer.
 const FULL_BUFFERS: usize = 4;
-/// An idle index keeps up to 1/n of a full buffer.
+/// An idle index flushes its write buffer once it is more than 1/n full.
 const IDLE_SHARE: usize = 32;
 /// An index is idle after this time without new documents.
 const IDLE_TIME: Duration = Duration::from_secs(2);
-/// If a buffer takes longer to fill, merges can afford to leave few segments.
+/// If flushes are further apart than this, the write rate is low enough to merge segments
+/// aggressively.
 const SLOW_FLUSHES: Duration = Duration::from_secs(30);
-/// After work on so many bytes, the allocator should return its free memory.
+/// After a flush or merge of more than this many bytes, an idle index asks the allocator to release
+/// its free memory.
 const MUCH: usize = 1 << 20;
 
-/// Times of the monotonic clock.
+/// The monotonic timestamps of an index's last change and last flush.
 #[derive(Default)]
 pub(super) struct Activity {
     last_change: Option<Duration>,
@@ -62,7 +66,7 @@ impl LiveIndex {
         let full = full.min(memory_share(supervisor));
         let share = self.usage.share(FULL_BUFFERS * full);
         let most = match state.activity.is_idle() {
-            // Better than emptying an index.
+            // Flush early when over the memory limit, which is preferable to emptying an index.
             _ if self.usage.total_memory() > supervisor.memory_limit() => full.min(LEAST / 4),
             true => (full / IDLE_SHARE).min(share / 2),
             false if self.usage.total_buffers() > FULL_BUFFERS * full => full.min(share),
@@ -89,7 +93,7 @@ impl LiveIndex {
         self.count_memory(state, supervisor.memory_limit())
     }
 
-    /// Empty while the index is locked.
+    /// Returns the index's segments, or an empty list if the index is locked for writing.
     pub(crate) fn segments(&self) -> Vec<Arc<Segment>> {
         self.state
             .try_read_for(LOCK_TIMEOUT)
@@ -97,7 +101,8 @@ impl LiveIndex {
             .unwrap_or_default()
     }
 
-    /// Does one merge, beside searches and changes. Returns whether one was due.
+    /// Performs one segment merge concurrently with searches and updates. Returns whether a merge
+    /// was due.
     pub(crate) fn merge(
         &self,
         to: Destination<'_>,
@@ -109,7 +114,7 @@ impl LiveIndex {
             let effort = state.activity.effort();
             let plan = |most| state.index.plan_merge(effort, to, most);
             let plan = match to {
-                // Only a merge that is due asks the volume.
+                // Query the free disk space only if a merge is actually due.
                 Destination::Folder(folder) => {
                     plan(usize::MAX).and_then(|_| plan(folder.room() as usize))
                 }
@@ -124,7 +129,7 @@ impl LiveIndex {
             let merged = plan.write(to, &|| supervisor.data().shutdown().is_requested())?;
             merged.iter().try_for_each(Segment::sync).map(|()| merged)
         });
-        // A waiting writer stops new searches. So the first attempts are short.
+        // Start with short lock timeouts, because a waiting writer blocks new searches.
         let mut timeout = LOCK_TIMEOUT;
         let mut state = loop {
             supervisor.check()?;

@@ -1,4 +1,4 @@
-//! Reads a file, and checks each block when it is first used.
+//! Reads a segment file, verifying each block's checksum on first access.
 
 use std::fmt::{self, Display};
 use std::io;
@@ -15,16 +15,17 @@ use tantivy::directory::{FileHandle, OwnedBytes};
 use super::{BLOCK, checksum, mapping};
 use crate::error::{PostingsError, Result};
 
-/// Number of blocks that are requested from the disk at once. The mapping reads single pages.
+/// Number of blocks to prefetch in one disk request. Without this, the memory mapping would read
+/// one page at a time.
 const READ_AHEAD: usize = 64;
 
 pub(crate) struct CheckedFile {
     path: PathBuf,
-    /// `None` for a segment in memory.
+    /// The underlying file, or `None` for an in-memory segment.
     file: Option<Arc<dyn DiskFile>>,
     blocks: OwnedBytes,
     checksums: OwnedBytes,
-    /// A bit for each block.
+    /// A bitmap of the blocks whose checksums have been verified.
     checked: Box<[AtomicU64]>,
     corruption: OnceLock<PostingsError>,
 }
@@ -59,7 +60,7 @@ impl CheckedFile {
         Ok(CheckedFile { path, file, blocks, checksums, checked, corruption: OnceLock::new() })
     }
 
-    /// In bytes, without the checksums.
+    /// Returns the length of the file's content in bytes, excluding the checksums.
     pub fn length(&self) -> usize {
         self.blocks.len()
     }
@@ -78,7 +79,8 @@ impl CheckedFile {
         Ok(bytes)
     }
 
-    /// Checks the blocks with these bytes, also those that were checked before.
+    /// Verifies the checksums of all blocks that overlap `range`, even those that were verified
+    /// before.
     pub fn verify(&self, range: Range<usize>) -> Result<()> {
         let end = range.end.min(self.length()).div_ceil(BLOCK);
         let mut starts = (range.start / BLOCK..end).step_by(READ_AHEAD);
@@ -112,7 +114,8 @@ impl CheckedFile {
         self.corruption.get_or_init(error).clone()
     }
 
-    /// The first error of a read. An unreadable page gives zeros, and shows only here.
+    /// Returns the first corruption that any read encountered. An unreadable page is read as zeros
+    /// and is reported only by this method.
     pub fn corruption(&self) -> Option<PostingsError> {
         if self.file.as_ref().is_some_and(|file| file.has_faulted()) {
             self.fail("a page is unreadable");
@@ -121,7 +124,7 @@ impl CheckedFile {
     }
 
     pub fn sync(&self) -> Result<()> {
-        // After a failed sync, the content on the disk is unknown.
+        // Treat a failed sync as corruption, because the file's on-disk content is then unknown.
         self.file.iter().try_for_each(|file| file.sync()).map_err(|error| self.fail(error))
     }
 }

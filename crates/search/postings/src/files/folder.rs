@@ -1,4 +1,4 @@
-//! The folder with the files of all segments. It knows which of them are in use.
+//! Manages the directory that holds all segment files, and tracks which of them are in use.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 
 use super::EXTENSIONS;
 
-/// Bytes of the volume that no segment may take, as the store needs them more.
+/// Free disk space, in bytes, that segments must leave for the key-value store, which takes
+/// priority.
 const LEFT_FREE: u64 = 64 << 20;
 
-/// A random number. So the files of another store, or of another history, never have a wanted name.
+/// The name of a segment. It is random, so that files from another store or another history are
+/// never mistaken for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName(pub u64);
 
@@ -27,7 +29,8 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// The first segment creates the folder.
+    /// Creates a handle for the segment directory. The directory itself is created when the first
+    /// segment is written.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Arc<Folder> {
         Arc::new(Folder { disk, path, in_use: Mutex::default(), may_have_unused: true.into() })
     }
@@ -41,7 +44,8 @@ impl Folder {
         Claim { folder: Arc::clone(self), name }
     }
 
-    /// Names a new segment of about so many bytes.
+    /// Reserves a name for a new segment, after checking that the disk has room for about `bytes`
+    /// bytes.
     pub(crate) fn claim_new(self: &Arc<Folder>, bytes: u64) -> io::Result<Claim> {
         self.disk.create_directory(&self.path)?;
         if self.room() <= bytes {
@@ -55,24 +59,24 @@ impl Folder {
         }
     }
 
-    /// Whether the volume has no room for a usual flush.
+    /// Returns whether the volume is too full for a typical buffer flush.
     pub fn is_full(&self) -> bool {
         self.room() < LEFT_FREE
     }
 
-    /// Number of bytes that new segments may take.
+    /// Returns the disk space available for new segments, in bytes.
     pub fn room(&self) -> u64 {
         self.disk.free_space(&self.path).map_or(0, |free| free.saturating_sub(LEFT_FREE))
     }
 
-    /// Removes the files of all segments that are not open. Other files stay.
+    /// Deletes the files of all segments that are not in use. Unrelated files are left alone.
     pub fn remove_unused(&self) {
         if !self.may_have_unused.swap(false, Relaxed) {
             return;
         }
         for file in self.disk.list(&self.path).unwrap_or_default() {
             if segment_of(&file).is_some_and(|name| !self.in_use.lock().contains(&name)) {
-                // The next merge leads to another attempt.
+                // Ignore a failure, because the deletion is retried after the next merge.
                 let _ = self.disk.remove(&self.path.join(file));
             }
         }
@@ -85,7 +89,7 @@ fn segment_of(file: &str) -> Option<SegmentName> {
     u64::from_str_radix(name, 16).ok().map(SegmentName)
 }
 
-/// Keeps the files of a segment.
+/// A guard that protects a segment's files from deletion while it exists.
 pub(crate) struct Claim {
     folder: Arc<Folder>,
     pub name: SegmentName,
@@ -100,7 +104,8 @@ impl Claim {
         self.folder.path.join(format!("{:016x}.{extension}", self.name.0))
     }
 
-    /// Makes the names of the files durable.
+    /// Syncs the segment directory and its parent, so that the files' directory entries are
+    /// durable.
     pub fn sync(&self) -> io::Result<()> {
         self.folder.path.ancestors().take(2).try_for_each(|path| self.disk().sync_directory(path))
     }

@@ -1,4 +1,4 @@
-//! Lends the mapping of a file to tantivy.
+//! Exposes a memory-mapped file to tantivy without copying it.
 
 use std::io;
 use std::ops::Deref;
@@ -8,7 +8,8 @@ use aryavarth::disk::DiskFile;
 use stable_deref_trait::StableDeref;
 use tantivy::directory::OwnedBytes;
 
-/// The content of a read-only file. It is a copy only on a disk without mappings.
+/// Returns the content of a read-only file. The bytes are copied only if the disk does not support
+/// memory mapping.
 pub(super) fn content_of(file: &Arc<dyn DiskFile>) -> io::Result<OwnedBytes> {
     let length = file.length() as usize;
     Ok(match file.lend(0, length) {
@@ -30,6 +31,6 @@ impl Deref for Mapping {
     }
 }
 
-// SAFETY: the bytes are borrowed from the value behind the `Arc`. That value neither moves nor is
-// borrowed mutably while this clone of the `Arc` exists.
+// SAFETY: the bytes are borrowed from the file that the `Arc` owns, which is neither moved nor
+// mutably borrowed while this clone of the `Arc` exists.
 unsafe impl StableDeref for Mapping {}

@@ -1,10 +1,11 @@
-//! The files of segments. Each block has a checksum, so opening a file need not read it.
+//! The file format of segments. Every block has its own checksum, so a file can be opened without
+//! reading all of it.
 //!
 //! ```text
 //!  │ block │ block │ … │ CRC-32C of each block u32 │ length of all blocks u64 │
 //! ```
 //!
-//! A checksum also covers the name of the file and the number of the block.
+//! Each checksum also covers the file name and the block number.
 
 mod checked;
 mod folder;
@@ -18,10 +19,10 @@ pub(crate) use self::folder::Claim;
 pub use self::folder::{Folder, SegmentName};
 pub(crate) use self::writer::FileWriter;
 
-/// In bytes.
+/// Size of a checksummed block, in bytes.
 const BLOCK: usize = 16 << 10;
 
-/// The extensions of the files of a segment. The first three are those of tantivy.
+/// The extensions of the files that make up a segment. The first three files use tantivy's formats.
 pub(crate) const EXTENSIONS: [&str; 4] = ["term", "idx", "pos", "columns"];
 
 fn checksum(path: &Path, number: usize, block: &[u8]) -> [u8; 4] {

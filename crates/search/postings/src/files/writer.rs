@@ -10,13 +10,13 @@ use tantivy::directory::{AntiCallToken, OwnedBytes, TerminatingWrite};
 use super::{BLOCK, CheckedFile, Claim, checksum};
 use crate::error::Result;
 
-/// Number of bytes that one call writes.
+/// Number of bytes that are buffered before each write to the disk.
 const WRITTEN_AT_ONCE: usize = 16 * BLOCK;
 const MAX_LENGTH: u64 = u32::MAX as u64;
 
 pub(crate) struct FileWriter {
     path: PathBuf,
-    /// Without a file, all bytes stay in `unwritten`.
+    /// The destination file, or `None` for an in-memory file, whose content stays in `unwritten`.
     file: Option<Arc<dyn DiskFile>>,
     unwritten: Vec<u8>,
     checksums: Vec<[u8; 4]>,
@@ -24,7 +24,8 @@ pub(crate) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Without a claim, the file is in memory.
+    /// Creates one file of the segment reserved by `claim`, or an in-memory file if `claim` is
+    /// `None`.
     pub fn create(claim: Option<&Claim>, extension: &str) -> io::Result<FileWriter> {
         let path = claim.map_or_else(|| extension.into(), |claim| claim.path(extension));
         let file =
@@ -48,7 +49,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Writes the checksums. The file is not synced.
+    /// Completes the file by appending its checksums and length. Does not sync it.
     pub fn finish(&mut self) -> io::Result<()> {
         self.add_checksums();
         self.unwritten.extend(self.checksums.as_flattened());
@@ -56,7 +57,7 @@ impl FileWriter {
         self.write_out()
     }
 
-    /// A copy of a finished file in memory.
+    /// Returns a readable copy of a finished in-memory file.
     pub fn to_file(&self) -> Result<CheckedFile> {
         CheckedFile::new(self.path.clone(), None, OwnedBytes::new(self.unwritten.clone()))
     }

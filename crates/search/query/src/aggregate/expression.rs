@@ -1,4 +1,5 @@
-//! The expressions of `APPLY` and `FILTER`. A property that a row lacks is null.
+//! Parses and evaluates the expressions of `APPLY` and `FILTER`. A property that is missing from a
+//! row evaluates to null.
 
 use std::borrow::Cow;
 
@@ -11,10 +12,12 @@ use crate::words::parse_number;
 
 const MAX_BYTES: usize = 64 << 10;
 const MAX_DEPTH: usize = 32;
-/// Maximum memory of the properties that one evaluation reads, in bytes. The filter of an index has no timeout.
+/// Maximum total size, in bytes, of the properties that one evaluation may read. This bounds the
+/// work of an index's `FILTER`, which has no timeout.
 const MAX_INPUT: usize = 64 << 20;
 
-/// The binary operators below `^`, from the weakest to the strongest. A sign comes before its prefixes.
+/// The binary operators other than `^`, from lowest to highest precedence. Longer operators are
+/// listed before their prefixes, such as `<=` before `<`.
 const LEVELS: [&[&str]; 5] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
 const COMPARISONS: usize = 2;
@@ -24,7 +27,8 @@ pub enum Expression {
     Constant(Value),
     Property(Vec<u8>),
     Not(Box<Expression>),
-    /// Operands with operators of one level between them, from left to right.
+    /// A sequence of operands joined by operators of equal precedence, evaluated from left to
+    /// right.
     Chain(Box<Expression>, Vec<(&'static str, Expression)>),
     Call(Function, Vec<Expression>),
 }
@@ -60,14 +64,14 @@ impl Expression {
         names
     }
 
-    /// Fails if the evaluation for a row would read too much.
+    /// Fails if evaluating the expression for `row` would read more than `MAX_INPUT` bytes.
     pub fn check_input(&self, row: &Row, memory: &dyn Memory) -> Result<()> {
         let mut parts = 0;
         let mut bytes = 0;
         self.each_part(&mut |part| {
             parts += 1;
             if let (Expression::Property(name), ..=MAX_INPUT) = (part, bytes) {
-                // A property is found by passing the others.
+                // Include the number of fields, because looking up a property is a linear scan.
                 bytes += row.get(name).memory() + row.fields.len();
             }
         });
@@ -150,7 +154,7 @@ struct Parser<'t> {
 }
 
 impl<'t> Parser<'t> {
-    /// The text from the next character that is no space.
+    /// Skips whitespace and returns the remaining input.
     fn rest(&mut self) -> &'t [u8] {
         let rest = self.text[self.at..].trim_ascii_start();
         self.at = self.text.len() - rest.len();
@@ -181,7 +185,7 @@ impl<'t> Parser<'t> {
         Ok(if others.is_empty() { first } else { Expression::Chain(first.into(), others) })
     }
 
-    /// Powers group from the right.
+    /// Parses an exponentiation, which is right-associative.
     fn power(&mut self) -> Result<Expression> {
         let base = self.operand()?;
         if !self.take("^") {

@@ -1,4 +1,5 @@
-//! The functions of expressions. Most return null for an argument of the wrong type.
+//! The built-in functions of aggregation expressions. Most return null if an argument has the wrong
+//! type.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -13,7 +14,8 @@ use crate::error::{Result, invalid, limit, quoted};
 use crate::row::{Row, Value};
 use crate::text::lower_case;
 
-/// Maximum memory of the arguments of a call, in bytes. No result is much longer.
+/// Maximum total size of a function call's arguments, in bytes. No function returns much more than
+/// this.
 const MAX_BYTES: usize = 16 << 20;
 /// Maximum number of parts that `split` returns, as in Redis.
 const MAX_PARTS: usize = 1024;
@@ -24,7 +26,8 @@ type Body = fn(Arguments<'_>) -> Option<Value>;
 #[derive(Clone, Copy, Debug)]
 pub struct Function(Body);
 
-/// The name, the number of arguments, and the body.
+/// The table of built-in functions, each with its name, allowed number of arguments and
+/// implementation.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
     ("exists", 1..=1, |it| Some(truth(*it[0].operand() != Value::Null))),
     ("case", 3..=3, |it| Some(it[if it[0].is_true() { 1 } else { 2 }].clone().into_owned())),
@@ -82,7 +85,8 @@ impl Function {
             limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
             values.push(value);
         }
-        // Some functions look at each character.
+        // Charge in proportion to the argument size, because some functions examine every
+        // character.
         memory.spend(1 + bytes / 32)?;
         Ok((self.0)(&values).unwrap_or_default())
     }
@@ -92,7 +96,7 @@ fn math(arguments: Arguments<'_>, function: fn(f64) -> f64) -> Option<Value> {
     Some(Value::Number(arguments[0].number().map_or(f64::NAN, function)))
 }
 
-/// The number of occurrences.
+/// Returns how many times the second argument occurs in the first.
 fn contains(arguments: Arguments<'_>) -> Option<Value> {
     let text = arguments[0].text()?;
     let part = arguments[1].text()?;
@@ -100,7 +104,7 @@ fn contains(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Number(count as f64))
 }
 
-/// A negative offset or length counts from the end.
+/// Implements `substr(text, offset, length)`. A negative offset or length counts from the end.
 fn substring(arguments: Arguments<'_>) -> Option<Value> {
     let text = arguments[0].text()?;
     let from_end = |number: f64, length: usize| match number < 0.0 {
@@ -111,7 +115,7 @@ fn substring(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Text(rest[..from_end(arguments[2].number()?, rest.len())].to_vec()))
 }
 
-/// Replaces each `%s` by the next argument.
+/// Implements `format`, which replaces each `%s` in the pattern with the next argument.
 fn format(arguments: Arguments<'_>) -> Option<Value> {
     let pattern = arguments[0].text()?;
     let mut values = arguments[1..].iter();
@@ -130,7 +134,8 @@ fn format(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Text(text))
 }
 
-/// `split(text, separators, characters to strip)`
+/// Implements `split(text, separators, strip)`, which splits the text and trims the `strip`
+/// characters from each part.
 fn split(arguments: Arguments<'_>) -> Option<Value> {
     let set = |place: usize, default: &'static [u8]| {
         let bytes = arguments.get(place).map_or(Some(default.into()), |it| it.text())?;
@@ -149,7 +154,8 @@ fn split(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::List(parts.take(MAX_PARTS).collect()))
 }
 
-/// In meters, rounded to centimeters. A place is a text, or two numbers.
+/// Returns the distance between two points in meters, rounded to centimeters. Each point is a
+/// `longitude,latitude` string or a pair of numbers.
 fn geo_distance(arguments: Arguments<'_>) -> Option<Value> {
     let mut values = arguments.iter();
     let mut place = || match values.next()?.operand() {

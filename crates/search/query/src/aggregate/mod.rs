@@ -1,4 +1,5 @@
-//! The steps of `FT.AGGREGATE`. Rows pass them one by one, and only groups and sorts keep any.
+//! The `FT.AGGREGATE` pipeline. Rows stream through its steps one at a time, and only grouping and
+//! sorting steps buffer data.
 
 mod expression;
 mod functions;
@@ -27,18 +28,18 @@ pub enum Step {
     Apply(Expression, Vec<u8>),
     Filter(Expression),
     Group(Vec<Vec<u8>>, Vec<Reducer>),
-    /// The keys, and how many rows are kept.
+    /// A `SORTBY` step, with its sort keys and the maximum number of rows to keep.
     Sort(Vec<(Vec<u8>, Direction)>, usize),
     Limit(Range<usize>),
 }
 
-/// The name in `@name`.
+/// Returns a property name without its leading `@`.
 pub(crate) fn property(word: &[u8]) -> Vec<u8> {
     word.strip_prefix(b"@").unwrap_or(word).to_vec()
 }
 
 impl Aggregation {
-    /// Number of documents after which no further one changes the result.
+    /// Returns how many input documents can affect the result, or `usize::MAX` if all of them can.
     pub fn needed_rows(&self) -> usize {
         match self.steps.iter().find(|step| !matches!(step, Step::Apply(..))) {
             Some(Step::Limit(window)) => window.end,
@@ -46,7 +47,8 @@ impl Aggregation {
         }
     }
 
-    /// The keys and reducers of the first step, if it is a `GROUPBY` that can take its rows in any order.
+    /// Returns the keys and reducers of the first step, if it is a `GROUPBY` whose result does not
+    /// depend on row order.
     pub fn unordered_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
         let Step::Group(keys, reducers) = self.steps.first()? else { return None };
         reducers.iter().all(Reducer::ignores_order).then_some((keys, reducers))
@@ -54,7 +56,7 @@ impl Aggregation {
 }
 
 impl Step {
-    /// The properties that it reads.
+    /// Returns the names of the properties that this step reads.
     pub fn inputs(&self) -> Vec<&[u8]> {
         match self {
             Step::Apply(expression, _) | Step::Filter(expression) => expression.properties(),
@@ -69,7 +71,7 @@ impl Step {
     }
 }
 
-/// A value as the key of a map.
+/// Wraps a value with a total ordering, so that it can be used as a map key.
 #[derive(Clone)]
 struct Ordered(Value);
 
@@ -93,14 +95,15 @@ impl PartialEq for Ordered {
 
 impl Eq for Ordered {}
 
-/// What a step remembers.
+/// The execution state of one pipeline step.
 #[derive(Default)]
 struct State {
-    /// Number of rows that it has passed on.
+    /// The number of rows that this step has passed to the next one.
     passed: u64,
     seen: usize,
     rows: Vec<Row>,
-    /// The groups, numbered in the order of their first rows.
+    /// Maps each group key to its index in `groups`. Groups are numbered in order of first
+    /// appearance.
     numbers: BTreeMap<Vec<Ordered>, usize>,
     groups: Vec<Vec<Accumulator>>,
 }
@@ -122,7 +125,9 @@ impl<'p> Pipeline<'p> {
         self.push_from(0, row)
     }
 
-    /// Adds a whole group to an [unordered grouping](Aggregation::unordered_grouping). Its key is new.
+    /// Adds an already accumulated group to an
+    /// [unordered grouping](Aggregation::unordered_grouping). The key must not have been added
+    /// before.
     pub fn push_group(&mut self, key: Vec<Value>, accumulators: Vec<Accumulator>) {
         let state = &mut self.states[0];
         state.numbers.insert(key.into_iter().map(Ordered).collect(), state.groups.len());
@@ -163,7 +168,8 @@ impl<'p> Pipeline<'p> {
         host.spend(1)
     }
 
-    /// Ends the groups and sorts. `total` is the number of documents that match the query.
+    /// Flushes the grouping and sorting steps and returns the results. `total` is the number of
+    /// documents that match the query.
     pub fn finish(mut self, mut total: u64) -> Result<Found> {
         for (number, step) in self.steps.iter().enumerate() {
             let mut state = std::mem::take(&mut self.states[number]);
@@ -196,7 +202,8 @@ impl State {
         Ok(())
     }
 
-    /// Adds a row to its group. With lists as keys, it belongs to each combination of their items.
+    /// Adds a row to its group. If the keys are lists, the row is added to one group for each
+    /// combination of their items.
     fn group(
         &mut self,
         names: &[Vec<u8>],

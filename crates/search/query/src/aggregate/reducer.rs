@@ -1,4 +1,4 @@
-//! The functions of `REDUCE`.
+//! The `REDUCE` functions of `FT.AGGREGATE`, which compute one value for each group of rows.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::words::{Words, bad};
 
 #[derive(Debug)]
 pub struct Reducer {
-    /// The name of the result.
+    /// The name of the property in which the result is stored.
     pub name: Vec<u8>,
     function: Function,
-    /// `None` for `COUNT`.
+    /// The property to reduce, or `None` for `COUNT`, which takes no input.
     input: Option<Vec<u8>>,
 }
 
@@ -28,24 +28,24 @@ enum Function {
     Deviation,
     Quantile(f64),
     ToList,
-    /// With the property by which rows are sorted.
+    /// `FIRST_VALUE`, with the sort property and direction of its optional `BY` clause.
     FirstValue(Option<(Vec<u8>, Direction)>),
     RandomSample(usize),
 }
 
-/// What a reducer remembers of one group.
+/// The intermediate state of one reducer for one group.
 #[derive(Default)]
 pub struct Accumulator {
     count: usize,
-    /// The sum, the minimum or the maximum.
+    /// The running sum, minimum or maximum, depending on the reducer.
     number: f64,
     values: Vec<Value>,
-    /// Numbered in the order of their first occurrence.
+    /// The distinct values seen so far, each numbered in order of first occurrence.
     distinct: BTreeMap<Ordered, usize>,
 }
 
 impl Accumulator {
-    /// Number of values that it keeps.
+    /// Returns the number of values stored in the accumulator.
     pub(super) fn len(&self) -> usize {
         self.values.len() + self.distinct.len()
     }

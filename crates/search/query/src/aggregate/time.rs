@@ -1,4 +1,4 @@
-//! The functions on times, which are seconds since 1970 in UTC.
+//! The date and time functions of expressions. They operate on Unix timestamps in seconds, in UTC.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
 use super::functions::Arguments;
 use crate::row::Value;
 
-/// Maximum length of a format of `strftime`, in bytes.
+/// Maximum length of a `strftime` format string, in bytes.
 const LONGEST_FORMAT: usize = 1024;
 
 fn time(arguments: Arguments<'_>) -> Option<DateTime<Utc>> {
@@ -35,17 +35,17 @@ pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
     NaiveDateTime::parse_from_str(text, pattern).or_else(midnight).ok().map(seconds)
 }
 
-/// The start of the span of so many seconds.
+/// Rounds a timestamp down to a multiple of `span` seconds.
 pub(super) fn rounded(arguments: Arguments<'_>, span: i64) -> Option<Value> {
     Some(Value::Number((time(arguments)?.timestamp() / span * span) as f64))
 }
 
-/// The start of the month.
+/// Rounds a timestamp down to the start of its month.
 pub(super) fn month(arguments: Arguments<'_>) -> Option<Value> {
     Some(seconds(time(arguments)?.date_naive().with_day(1)?.and_time(NaiveTime::MIN)))
 }
 
-/// Sunday is 0.
+/// Returns the day of the week, where Sunday is 0.
 pub(super) fn day_of_week(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Number(time(arguments)?.weekday().num_days_from_sunday().into()))
 }
@@ -54,12 +54,12 @@ pub(super) fn day_of_month(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Number(time(arguments)?.day().into()))
 }
 
-/// The first one is 0.
+/// Returns the day of the year, where January 1 is 0.
 pub(super) fn day_of_year(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Number(time(arguments)?.ordinal0().into()))
 }
 
-/// January is 0.
+/// Returns the month of the year, where January is 0.
 pub(super) fn month_of_year(arguments: Arguments<'_>) -> Option<Value> {
     Some(Value::Number(time(arguments)?.month0().into()))
 }

@@ -1,4 +1,4 @@
-//! Parses conditions on numbers and places.
+//! Parses the numeric and geographic conditions of a query.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
@@ -65,7 +65,7 @@ fn next_bound(input: &mut Scanner<'_>) -> Result<Bound<f64>> {
     if input.take("(") {
         return number(input).map(Excluded);
     }
-    // A parameter may have the bracket in its value.
+    // The `(` that marks an exclusive bound may also be part of a parameter's value.
     if input.peek() == Some(b'$') { input.parsed(bound) } else { number(input).map(Included) }
 }
 
@@ -76,7 +76,7 @@ fn number(input: &mut Scanner<'_>) -> Result<f64> {
     Ok(sign * input.parsed(parse_number)? + 0.0)
 }
 
-/// Parses `5` or `(5`.
+/// Parses a range bound, which is either inclusive (`5`) or exclusive (`(5`).
 pub(crate) fn bound(word: &[u8]) -> Option<Bound<f64>> {
     match word.strip_prefix(b"(") {
         Some(number) => parse_number(number).map(Excluded),

@@ -1,4 +1,5 @@
-//! A parsed query. Its fields are numbers of the schema, and its parameters are replaced.
+//! The syntax tree of a search query, with field names resolved to schema field numbers and
+//! parameters substituted.
 
 mod brackets;
 mod parse;
@@ -22,7 +23,8 @@ use crate::text::Language;
 pub struct Query {
     pub filter: Node,
     pub nearest: Option<Nearest>,
-    /// The distances of range queries that have a name.
+    /// The `VECTOR_RANGE` conditions whose distance is included in the results, each with its
+    /// property name.
     pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
 }
 
@@ -30,16 +32,16 @@ pub struct Query {
 pub enum Node {
     All,
     And(Vec<Node>, Proximity),
-    /// Without children it matches nothing.
+    /// Matches documents that match any child. An empty union matches nothing.
     Or(Vec<Node>),
     Not(Box<Node>),
-    /// Matches all documents. Those that match its child get a higher score.
+    /// Matches all documents, but gives a higher score to those that match the child.
     Optional(Box<Node>),
     Weighted(f64, Box<Node>),
-    /// A word in one of some text fields, or a tag.
+    /// Matches a word in any of the given text fields, or a tag in a tag field.
     Term(Arc<[FieldNumber]>, Pattern),
     Range(FieldNumber, (Bound<f64>, Bound<f64>)),
-    /// The center, and the radius in meters.
+    /// Matches points within a circle, given by its center and its radius in meters.
     Circle(FieldNumber, Point, f64),
     Missing(FieldNumber),
     Similar(Arc<Similarity>),
@@ -48,7 +50,7 @@ pub enum Node {
 /// How close to each other the words of an intersection must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Proximity {
-    /// Maximum number of other words between them.
+    /// Maximum number of unrelated words between the matched words, or `None` for no limit.
     pub slop: Option<usize>,
     pub is_ordered: bool,
 }
@@ -56,24 +58,24 @@ pub struct Proximity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pattern {
     Exact(Vec<u8>),
-    /// The word itself, and in fields with stems all words with this stem.
+    /// Matches the word itself and, in fields with stemming enabled, all words with the same stem.
     Stemmed {
         word: Vec<u8>,
         stem: Vec<u8>,
     },
     Prefix(Vec<u8>),
-    /// A pattern as `KEYS` takes it.
+    /// A glob pattern with the same syntax as in `KEYS`.
     Glob(Vec<u8>),
-    /// Words within this Levenshtein distance.
+    /// Matches terms within the given Levenshtein distance of a word.
     Fuzzy(String, usize),
 }
 
-/// A vector to compare with.
+/// The query vector and parameters of a vector similarity search.
 #[derive(Debug)]
 pub struct Similarity {
     pub field: FieldNumber,
     pub vector: Vec<f32>,
-    /// Infinite for `KNN`.
+    /// The maximum distance of a match, which is infinite for `KNN` queries.
     pub radius: f32,
     pub effort: Option<usize>,
     pub epsilon: f32,
@@ -83,7 +85,7 @@ pub struct Similarity {
 pub struct Nearest {
     pub count: usize,
     pub to: Similarity,
-    /// The name of the distance in results.
+    /// The property name under which results report their distance.
     pub name: Vec<u8>,
 }
 
@@ -91,14 +93,15 @@ pub struct Nearest {
 #[derive(Debug, Default)]
 pub(crate) struct QueryOptions<'a> {
     pub dialect: u32,
-    /// A prefix, suffix or infix with fewer bytes matches nothing.
+    /// Minimum length in bytes of a prefix, suffix or infix pattern. Shorter patterns match
+    /// nothing.
     pub min_prefix: usize,
     pub parameters: HashMap<&'a [u8], &'a [u8]>,
     pub language: Language,
     pub is_verbatim: bool,
     pub keeps_stop_words: bool,
     pub proximity: Proximity,
-    /// The text fields of `INFIELDS`.
+    /// The text fields to which `INFIELDS` restricts the search.
     pub fields: Option<Vec<FieldNumber>>,
 }
 
@@ -116,8 +119,8 @@ impl Proximity {
     pub const ANY: Proximity = Proximity { slop: None, is_ordered: false };
     pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true };
 
-    /// Whether one position can be chosen from each list, so that they are close enough. The lists
-    /// are sorted.
+    /// Returns whether one position can be chosen from each sorted list such that the slop and
+    /// ordering constraints are satisfied.
     #[inline]
     pub fn is_met(self, lists: &[&[u32]], host: &dyn Host) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
@@ -143,7 +146,7 @@ impl Proximity {
 }
 
 impl Pattern {
-    /// The units of work of a comparison with a term.
+    /// Returns the number of work units needed to match this pattern against `term`.
     pub fn cost(&self, term: &[u8]) -> usize {
         match self {
             Pattern::Fuzzy(word, _) => 1 + term.len().min(word.len()).pow(2) / 256,
@@ -151,7 +154,7 @@ impl Pattern {
         }
     }
 
-    /// A test for terms as they are written. It knows nothing of stems.
+    /// Returns a predicate that matches terms against this pattern, without applying stemming.
     pub fn matcher(&self) -> impl Fn(&[u8]) -> bool {
         let glob = match self {
             Pattern::Glob(text) => Some(aryavarth_types::glob::Pattern::new(text)),
@@ -161,7 +164,8 @@ impl Pattern {
             Pattern::Exact(word) | Pattern::Stemmed { word, .. } => term == word,
             Pattern::Prefix(prefix) => term.starts_with(prefix),
             Pattern::Glob(_) => glob.as_ref().is_some_and(|glob| glob.matches(term)),
-            // A letter has up to 4 bytes.
+            // Rule out terms by length first. One edit changes the length by at most 4 bytes of
+            // UTF-8.
             Pattern::Fuzzy(word, most) => {
                 term.len().abs_diff(word.len()) <= 4 * most
                     && str::from_utf8(term).is_ok_and(|it| strsim::levenshtein(it, word) <= *most)

@@ -1,4 +1,5 @@
-//! Parses the logic of a query. The dialects differ in what binds more tightly.
+//! Parses the boolean structure of a query by recursive descent. Operator precedence depends on the
+//! dialect:
 //!
 //! ```text
 //!  query           dialect 1        dialects 2 to 4
@@ -21,15 +22,15 @@ use crate::schema::{FieldNumber, Flag, Schema};
 use crate::words::{parse, parse_number};
 
 const MAX_DEPTH: usize = 64;
-/// Maximum length of a query with each use of its parameters, in bytes.
+/// Maximum length of a query in bytes, counting a parameter's value every time that it is used.
 const MAX_BYTES: usize = 4 << 20;
 const MAX_TERMS: usize = 100_000;
-/// Signs without a meaning. They separate words.
+/// Punctuation that has no special meaning in a query and only separates words.
 const IGNORED: &[u8] = b"!#&+,./;<>?^`";
 
 /// The text fields in which words are searched.
 pub(super) type Scope = Arc<[FieldNumber]>;
-/// `None` if a part has only stop words.
+/// The result of parsing a subexpression, which is `None` if it contains only stop words.
 pub(super) type Parsed = Result<Option<Node>>;
 
 pub(super) struct Parser<'a> {
@@ -64,7 +65,8 @@ impl Query {
         };
         let scope = parser.scope(0..schema.fields.len());
         let filter = if parser.peek().is_some() { parser.expression(&scope)? } else { None };
-        // Redis refuses this in dialect 1, but clients of Valkey send it without a dialect.
+        // Redis rejects a `KNN` clause in dialect 1, but it is accepted here because Valkey clients
+        // send it without specifying a dialect.
         let is_nearest = parser.input.take_all(["=>", "["]);
         let nearest = is_nearest.then(|| vectors::nearest(&mut parser)).transpose()?;
         if parser.peek().is_some() {
@@ -79,16 +81,17 @@ impl Parser<'_> {
         self.options.dialect == 1
     }
 
-    /// Counts a term with so many bytes. A query can use a long parameter many times.
+    /// Counts a term and its size against the query limits, which a query could otherwise evade by
+    /// reusing a long parameter.
     pub fn count_term(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
-        // A field of the term is found by passing the others. A word is stemmed.
+        // Charge for the linear scan that finds the term's field, and for stemming the word.
         self.memory.spend(1 + self.schema.fields.len() / 64 + bytes / 32)?;
         limit(self.terms, MAX_TERMS, "terms in a query")?;
         limit(self.bytes, MAX_BYTES, "bytes in a query")
     }
 
-    /// The next character with a meaning.
+    /// Skips whitespace and ignored punctuation, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         loop {
             let next = self.input.peek()?;
@@ -111,7 +114,8 @@ impl Parser<'_> {
         is_next
     }
 
-    /// Parses parts with `part` while `is_more` holds. Several are joined.
+    /// Parses subexpressions with `part` while `is_more` returns true, and combines them with
+    /// `join` if there is more than one.
     fn several(
         &mut self,
         mut part: impl FnMut(&mut Self) -> Parsed,
@@ -129,7 +133,8 @@ impl Parser<'_> {
         self.several(part, |parser| parser.take(b'|'), Node::Or)
     }
 
-    /// It also ends before a part that begins with one of the signs in `ends`.
+    /// Parses an intersection of adjacent subexpressions. Besides the usual terminators, it stops
+    /// at any character in `ends`.
     fn intersection(&mut self, ends: &[u8], part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
         let proximity = self.options.proximity;
         let is_end = |sign| b"|)=".contains(&sign) || ends.contains(&sign);
@@ -146,7 +151,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The unions of dialect 1.
+    /// Parses a union in dialect 1, where `|` binds more tightly than intersection.
     fn alternatives(&mut self, scope: &Scope) -> Parsed {
         self.union(|parser| parser.unary(scope))
     }
@@ -156,7 +161,8 @@ impl Parser<'_> {
         terms::start(self)
     }
 
-    /// In dialect 1, plain words next to each other are one part. Only the first two can be numbers.
+    /// Parses a run of adjacent plain words, which dialect 1 treats as one operand. Only the first
+    /// two may be numbers.
     fn plain_words(&mut self, scope: &Scope) -> Parsed {
         let proximity = self.options.proximity;
         let count = Cell::new(0);
@@ -167,7 +173,8 @@ impl Parser<'_> {
         self.several(|it| terms::text(it, scope), is_more, |it| Node::And(it, proximity))
     }
 
-    /// What `-`, `~` and a field apply to from dialect 2 on: one part, and the numbers and patterns after it.
+    /// Parses the operand of `-`, `~` or a field prefix in dialect 2 and later: one subexpression
+    /// and any numbers and patterns that follow it.
     fn with_patterns(&mut self, scope: &Scope) -> Parsed {
         let proximity = self.options.proximity;
         let is_more = |parser: &mut Self| matches!(parser.start(), Start::Number | Start::Pattern);
@@ -194,7 +201,8 @@ impl Parser<'_> {
         self.peek().is_some() && matches!(self.input.rest(), [b'-', b'0'..=b'9', ..])
     }
 
-    /// What follows `-` or `~`. In dialect 1, it reaches up to one of the signs in `ends`.
+    /// Parses the operand of `-` or `~`. In dialect 1, it extends up to one of the characters in
+    /// `ends`.
     fn operand(&mut self, scope: &Scope, ends: &[u8]) -> Parsed {
         match self.is_first_dialect() {
             true => self.intersection(ends, |parser| parser.alternatives(scope)),
@@ -225,7 +233,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses what follows `@`.
+    /// Parses the field names after `@` and the condition that applies to them.
     fn of_fields(&mut self, outer: &Scope) -> Parsed {
         let start = self.input.at - 1;
         let mut fields = vec![self.field()?];
@@ -252,7 +260,8 @@ impl Parser<'_> {
         if self.is_first_dialect() { self.alternatives(&scope) } else { self.with_patterns(&scope) }
     }
 
-    /// Parses the name of a field. In dialect 1, one that the schema lacks matches nothing.
+    /// Parses a field name. An unknown field matches nothing in dialect 1, and is an error in later
+    /// dialects.
     fn field(&mut self) -> Result<Option<FieldNumber>> {
         let offset = self.input.at.saturating_sub(1);
         let name = self.input.word();
@@ -269,7 +278,8 @@ impl Parser<'_> {
         self.field()?.ok_or_else(|| self.input.error())
     }
 
-    /// The field if it has this kind and is indexed. Another kind is an error from dialect 2 on.
+    /// Returns the field if it is indexed and of the expected kind. In dialect 2 and later, a
+    /// different kind is an error.
     pub fn expect_kind(
         &self,
         field: Option<FieldNumber>,

@@ -1,11 +1,12 @@
-//! Reads the characters of a query: signs, words, quoted texts and parameters.
+//! The query scanner, which reads operators, words, quoted strings and parameters.
 
 use std::collections::HashMap;
 
 use crate::error::{Result, SearchError, invalid, limit, quoted};
 use crate::text::{self, is_word_byte};
 
-/// Maximum length of a parameter between brackets, in bytes. Each use parses it again.
+/// Maximum length in bytes of a parameter used as a number or name inside brackets. It is limited
+/// because every use parses it again.
 const LONGEST_ARGUMENT: usize = 1024;
 
 pub(super) struct Scanner<'a> {
@@ -30,13 +31,14 @@ impl<'a> Scanner<'a> {
         &rest[..length]
     }
 
-    /// The next character that is no space.
+    /// Skips whitespace and returns the next byte without consuming it.
     pub fn peek(&mut self) -> Option<u8> {
         self.pass_while(|byte| byte.is_ascii_whitespace());
         self.rest().first().copied()
     }
 
-    /// Passes `sign` if it follows at once. The case of letters does not matter.
+    /// Consumes the token `sign` if it comes next, without skipping whitespace. The comparison is
+    /// case-insensitive.
     pub fn take_here(&mut self, sign: &str) -> bool {
         let start = self.rest().get(..sign.len());
         let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(sign.as_bytes()));
@@ -49,7 +51,7 @@ impl<'a> Scanner<'a> {
         self.take_here(sign)
     }
 
-    /// Passes the signs if all of them follow.
+    /// Consumes both tokens if they come next, and otherwise consumes nothing.
     pub fn take_all(&mut self, signs: [&str; 2]) -> bool {
         let start = self.at;
         let are_next = signs.iter().all(|sign| self.take(sign));
@@ -79,7 +81,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The text up to the closing quote, with its backslashes.
+    /// Reads up to the closing quote and returns the enclosed text, with its backslash escapes
+    /// intact.
     pub fn until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
         let rest = self.rest();
         let mut length = 0;
@@ -90,7 +93,7 @@ impl<'a> Scanner<'a> {
         Ok(&rest[..length])
     }
 
-    /// The value of the parameter whose `$` was just passed.
+    /// Reads the parameter name after a `$` and returns the parameter's value.
     pub fn parameter(&mut self) -> Result<&'a [u8]> {
         let name = self.pass_while(is_word_byte);
         self.parameter_named(name)
@@ -101,7 +104,7 @@ impl<'a> Scanner<'a> {
         value.ok_or_else(|| invalid(format!("No such parameter `{}`", quoted(name))))
     }
 
-    /// A number, a keyword or a parameter between brackets.
+    /// Reads one argument inside brackets, which is a number, a keyword or a parameter.
     pub fn argument(&mut self) -> Result<&'a [u8]> {
         self.pass_while(|byte| byte.is_ascii_whitespace() || byte == b',');
         if self.take_here("$") {
@@ -113,14 +116,16 @@ impl<'a> Scanner<'a> {
         if word.is_empty() { Err(self.error()) } else { Ok(word) }
     }
 
-    /// An [argument](Scanner::argument) that `parse` accepts.
+    /// Reads an [argument](Scanner::argument) and converts it with `parse`, reporting a syntax
+    /// error if that fails.
     pub fn parsed<T>(&mut self, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T> {
         self.peek();
         let start = self.at;
         parse(self.argument()?).ok_or_else(|| SearchError::syntax(self.text, start))
     }
 
-    /// Passes `=>{$name: value; …}` if it follows. Returns the names in lower case.
+    /// Parses an optional attribute list, `=>{$name: value; …}`. The returned names are in
+    /// lowercase.
     pub fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
         let mut attributes = Vec::new();
         if self.take_all(["=>", "{"]) {
@@ -136,7 +141,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Removes the backslashes before signs.
+/// Removes the backslashes that escape non-alphanumeric characters.
 pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
     text::escaped(text, |_| true).0
 }

@@ -9,13 +9,15 @@ use crate::schema::{FieldNumber, Flag};
 use crate::text::{self, is_word_byte, lower_case};
 use crate::words::parse_number;
 
-/// Maximum length of a pattern that is compared with all terms, in bytes.
+/// Maximum length in bytes of a wildcard or fuzzy pattern, which has to be matched against every
+/// term.
 const LONGEST_PATTERN: usize = 1024;
 const MAX_FUZZINESS: usize = 3;
 
-/// How the next part of a query begins. That decides to which operator it belongs.
+/// The kind of token that starts the next subexpression, which determines the operator that it
+/// binds to.
 pub(super) enum Start {
-    /// A plain word that is no stop word.
+    /// A plain word that is not a stop word.
     Word,
     Number,
     /// A word with `*` or `%`, a wildcard pattern, or a parameter.
@@ -36,7 +38,8 @@ pub(super) fn start(parser: &Parser<'_>) -> Start {
     }
 }
 
-/// Whether a phrase in single quotes begins. Otherwise the quote is an apostrophe.
+/// Returns whether the input is at the start of a single-quoted phrase, as opposed to an
+/// apostrophe.
 pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
     let (before, rest) = parser.input.text.split_at(parser.input.at);
     !parser.is_first_dialect()
@@ -79,7 +82,8 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
         return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
     }
     let right = if parser.input.take_here("*") { End::Open } else { End::Closed };
-    // A phrase of ideographs is found anywhere, so `*` beside one changes nothing.
+    // Ideographs are searched as a phrase that can match anywhere in a text, so a `*` next to one
+    // has no effect.
     let is_bounded = |end, byte: Option<&u8>| end == End::Closed || !byte.is_some_and(u8::is_ascii);
     if language.splits(&word) && is_bounded(left, word.first()) && is_bounded(right, word.last()) {
         return if is_stop_word(parser, &word) { Ok(None) } else { phrase(parser, scope, &word) };
@@ -98,7 +102,7 @@ fn in_pattern() -> SearchError {
     SearchError::Unsupported("a Chinese character in a pattern".to_owned())
 }
 
-/// A word, a number or a parameter. Empty if none follows.
+/// Reads a word, number or parameter value. Returns an empty vector if none follows.
 fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
     if !parser.is_first_dialect() && parser.input.take_here("$") {
         return Ok(unescape(parser.input.parameter()?));
@@ -108,7 +112,8 @@ fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
     Ok(word)
 }
 
-/// The word or the number at the start of a text, and its length there.
+/// Returns the unescaped word or number at the start of `text`, and the number of input bytes that
+/// it occupies.
 fn literal(text: &[u8]) -> (Vec<u8>, usize) {
     let sign = usize::from(matches!(text, [b'-', b'0'..=b'9', ..]));
     let end_from = |at: usize| at + text::escaped(&text[at..], is_word_byte).1;
@@ -121,7 +126,8 @@ fn literal(text: &[u8]) -> (Vec<u8>, usize) {
     (unescape(&text[..end]), end)
 }
 
-/// If one of the fields has stems, the stem of the word is found in the others too.
+/// Builds the query node for a stemmed word. If any field in `scope` uses stemming, the stem is
+/// also searched literally in the `NOSTEM` fields.
 fn stemmed(parser: &Parser<'_>, scope: &Scope, word: Vec<u8>) -> Node {
     let stem = parser.options.language.stem(&word);
     let lacks_stems = |field: &FieldNumber| parser.schema.fields[*field].has(Flag::NoStem);
@@ -212,12 +218,12 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Option<Pattern>> {
     if tag.is_empty() {
         check_empty(parser, scope)?;
     }
-    // The tags of documents are trimmed too.
+    // Trim an exact tag, because the tags of documents are trimmed when they are indexed.
     let is_whole = (left, right) == (End::Closed, End::Closed);
     pattern(parser, left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
 }
 
-/// Any white space without a backslash stands for one space.
+/// Reads an unquoted tag, collapsing each run of unescaped whitespace into a single space.
 fn unquoted_tag(input: &mut Scanner<'_>) -> Vec<u8> {
     let mut tag = Vec::new();
     loop {
@@ -229,14 +235,15 @@ fn unquoted_tag(input: &mut Scanner<'_>) -> Vec<u8> {
     }
 }
 
-/// Whether an end of a term has `*`.
+/// Whether one end of a term has a `*` wildcard (`Open`) or not (`Closed`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Open,
     Closed,
 }
 
-/// `None` if the term is too short to be expanded.
+/// Builds the pattern for a term with optional `*` at either end. Returns `None` if the term is too
+/// short to be expanded.
 fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<Option<Pattern>> {
     match (left, right) {
         (End::Closed, End::Closed) => return Ok(Some(Pattern::Exact(term))),
@@ -251,7 +258,7 @@ fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<
     Ok(Some(Pattern::Glob(glob)))
 }
 
-/// Parses `w'pattern'` if it follows. Only `*` and `?` have a meaning in it.
+/// Parses an optional wildcard pattern, `w'pattern'`, in which `*` and `?` are the only wildcards.
 fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
     if parser.is_first_dialect() || !parser.input.take_here("w'") {
         return Ok(None);

@@ -31,7 +31,8 @@ pub(super) fn nearest(parser: &mut Parser<'_>) -> Result<Nearest> {
                 let effort = parse(value).filter(|it| (1..=MAX_RESULTS).contains(it));
                 to.effort = Some(effort.ok_or_else(|| invalid("Invalid value for EF_RUNTIME"))?);
             }
-            // Hints on how to search. Each shard returns its k nearest.
+            // These execution hints are accepted but ignored. Each shard always returns its k
+            // nearest neighbors.
             "hybrid_policy" | "batch_size" | "shard_k_ratio" => {}
             _ => return Err(invalid(format!("Invalid option of KNN: {option}"))),
         }
@@ -72,7 +73,7 @@ pub(super) fn range(
     Ok(Node::Similar(to))
 }
 
-/// Parses the parameter with the vector.
+/// Parses the `$parameter` that holds the query vector, and decodes it for the given field.
 fn similarity(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,

@@ -22,10 +22,10 @@ const MAX_STEPS: usize = 256;
 const MAX_SORT_KEYS: usize = 16;
 
 impl Request {
-    /// Parses the arguments of `FT.AGGREGATE` from the query on.
+    /// Parses the arguments of `FT.AGGREGATE`, starting with the query.
     ///
     /// # Errors
-    /// If one is malformed, or names a feature that this crate lacks. Those of `memory`.
+    /// Fails if an argument is malformed or unsupported, or if the budget in `memory` is exhausted.
     pub fn aggregate(
         schema: &Arc<Schema>,
         args: Args<'_>,
@@ -110,7 +110,8 @@ fn origin(schema: &Schema, name: &[u8], form: JsonForm) -> Option<Origin> {
     }
 }
 
-/// Unless it is loaded, a sortable text or tag of a hash is its sort key, usually in lower case.
+/// Returns the index column of a sortable text or tag field of a hash. Unless the field is
+/// explicitly loaded, its value is this sort key, which is usually in lowercase.
 fn sort_key(schema: &Schema, name: &[u8]) -> Option<Origin> {
     let field = &schema.fields[schema.find(name)?];
     let has_words = field.is_text() || matches!(field.kind, FieldKind::Tag { .. });
@@ -118,10 +119,10 @@ fn sort_key(schema: &Schema, name: &[u8]) -> Option<Origin> {
         .filter(|_| has_words && schema.source != crate::Source::Json)
 }
 
-/// The properties that steps need of documents, besides `outputs`.
+/// Returns the document properties that `steps` read but that `outputs` does not provide.
 ///
 /// # Errors
-/// If a step needs one that an earlier `GROUPBY` has dropped.
+/// Fails if a step reads a property that an earlier `GROUPBY` has dropped.
 fn undefined<'s>(steps: &'s [Step], outputs: &[(Vec<u8>, Origin)]) -> Result<Vec<&'s [u8]>> {
     let mut known: HashSet<&[u8]> = outputs.iter().map(|(name, _)| &**name).collect();
     let mut undefined = Vec::new();
@@ -175,7 +176,8 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
                 limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;
             }
             let most = if words.take("MAX") { words.number("MAX")? } else { 0 };
-            // Redis refuses a second sort. Here, it gets the rows that the first one has left.
+            // Redis rejects a second `SORTBY`. This server accepts it and applies it to the output
+            // of the first.
             let mut since_group =
                 steps.iter().rev().take_while(|it| !matches!(it, Step::Group(..)));
             let is_first = !since_group.any(|step| matches!(step, Step::Sort(..)));
@@ -196,8 +198,8 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
     Ok(())
 }
 
-/// Removes a `LIMIT` that only `APPLY` has followed. As in Redis, a later `SORTBY` comes before it, and a
-/// later `LIMIT` replaces it.
+/// Removes and returns a `LIMIT` step that is followed only by `APPLY` steps. As in Redis, a later
+/// `SORTBY` is applied before such a limit, and a later `LIMIT` replaces it.
 fn take_window(steps: &mut Vec<Step>) -> Option<Range<usize>> {
     let place = steps.iter().rposition(|step| !matches!(step, Step::Apply(..)))?;
     let Step::Limit(window) = &steps[place] else { return None };
@@ -206,7 +208,7 @@ fn take_window(steps: &mut Vec<Step>) -> Option<Range<usize>> {
     Some(window)
 }
 
-/// As in Redis, `LIMIT` replaces the `MAX` of the sort before it.
+/// Builds a `LIMIT` step. As in Redis, it overrides the `MAX` of the preceding `SORTBY`.
 fn limit_step(steps: &mut [Step], window: Range<usize>) -> Step {
     if let Some(Step::Sort(_, most)) = steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..))) {
         *most = window.end;

@@ -10,8 +10,8 @@ use crate::schema::Schema;
 use crate::text::Language;
 use crate::words::{Words, bad};
 
-/// Maximum length of the name of a field in a row, in bytes. Each row has a copy, and a parsed path is
-/// far larger than its text.
+/// Maximum length of a result field's name, in bytes. It is limited because every row stores a
+/// copy, and a parsed JSON path is far larger than its text.
 const LONGEST_NAME: usize = 4096;
 
 pub(super) struct Common<'a> {
@@ -62,10 +62,11 @@ impl<'a> Common<'a> {
             }
             "SCORER" => self.scorer = Scorer::parse(words.value(option)?)?,
             "TIMEOUT" => self.timeout = words.number(option)?,
-            // From the node that has got the request. A client cannot loosen a setting with them.
+            // These internal options are added by the node that forwards a request. They can only
+            // tighten a limit, so clients cannot use them to bypass a setting.
             "_MINPREFIX" => query.min_prefix = query.min_prefix.max(words.number(option)?),
             "_MAXEXPANSIONS" => self.max_terms = self.max_terms.min(words.number(option)?),
-            // The count is always exact.
+            // These options have no effect, because the result count is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if words.take("STRING") => {}
             "FORMAT" => return Err(SearchError::unsupported(b"FORMAT EXPAND")),
@@ -96,7 +97,8 @@ pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
     Ok(offset..offset.saturating_add(count))
 }
 
-/// Parses `count name [AS alias] …`. Returns each name with the one that the row gives it.
+/// Parses `count name [AS alias] …`, and returns each field name together with its name in the
+/// results.
 pub(super) fn named<'a>(words: &mut Words<'a>, option: &str) -> Result<Vec<(&'a [u8], &'a [u8])>> {
     let mut list = words.list(option)?;
     let mut names = Vec::new();
@@ -113,7 +115,7 @@ pub(super) fn check_name(name: &[u8]) -> Result<&[u8]> {
     limit(name.len(), LONGEST_NAME, "bytes in the name of a field").map(|()| name)
 }
 
-/// The distances that a query yields, by name.
+/// Returns the vector distances that a query adds to each result, with their property names.
 pub(super) fn distances(query: &Query) -> Result<Vec<(Vec<u8>, Origin)>> {
     limit(query.ranges.len(), MAX_OUTPUTS, "fields")?;
     let nearest = query.nearest.iter().map(|nearest| (&nearest.name, Origin::Nearest));

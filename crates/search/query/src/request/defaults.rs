@@ -1,28 +1,30 @@
-//! The settings of the server that change a request.
+//! The server settings that supply defaults and limits for search requests.
 
 use std::ops::Range;
 
 use crate::error::{Result, invalid};
 
-/// A maximum of `usize::MAX` means no limit.
+/// Server-wide defaults and limits for search requests. A maximum of `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Defaults {
     pub dialect: u32,
-    /// In milliseconds; 0 for no limit.
+    /// The default request timeout in milliseconds, or 0 for no limit.
     pub timeout: u64,
     pub expansion: Expansion,
     pub max_search_results: usize,
     pub max_aggregate_results: usize,
-    /// The default and the maximum of `MAXIDLE`, in milliseconds.
+    /// The default and maximum value of a cursor's `MAXIDLE` option, in milliseconds.
     pub cursor_max_idle: u64,
 }
 
-/// Which terms a pattern stands for.
+/// Limits on how a pattern is expanded into matching terms.
 #[derive(Clone, Copy, Debug)]
 pub struct Expansion {
-    /// A prefix, suffix or infix with fewer bytes matches nothing.
+    /// Minimum length in bytes of a prefix, suffix or infix pattern. Shorter patterns match
+    /// nothing.
     pub min_prefix: usize,
-    /// Maximum number of terms in each field. The first in the order of their bytes count.
+    /// Maximum number of terms that a pattern expands to in each field. The first terms in byte
+    /// order are used.
     pub max_terms: usize,
 }
 

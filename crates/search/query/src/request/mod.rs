@@ -1,4 +1,4 @@
-//! A parsed `FT.SEARCH` or `FT.AGGREGATE`, and how the results of several nodes are merged.
+//! Parsed `FT.SEARCH` and `FT.AGGREGATE` requests, and the merging of results from several nodes.
 
 mod aggregate;
 mod common;
@@ -20,17 +20,18 @@ use crate::query::{Query, Similarity};
 use crate::row::{Direction, Found, Rank, Row};
 use crate::schema::{FieldNumber, Schema, Selector};
 
-/// Maximum of `KNN`.
+/// Maximum number of neighbors that a `KNN` query may request.
 pub(crate) const MAX_RESULTS: usize = 1_000_000;
-/// Maximum number of fields in the result for a document, besides those of `*`.
+/// Maximum number of fields returned per document, not counting those selected by `*`.
 const MAX_OUTPUTS: usize = 1024;
-/// Units of work for parsing an option, or the name of a field. Most take far less, but a request has few.
+/// Work units charged for parsing one option or field name. This usually overestimates the cost,
+/// but a typical request contains only a few.
 const PARSING_COST: usize = 50;
 
 #[derive(Debug)]
 pub struct Request {
     pub kind: Kind,
-    /// In milliseconds; 0 for no limit.
+    /// The request timeout in milliseconds, or 0 for no limit.
     pub timeout: u64,
     dialect: u32,
     pub expansion: Expansion,
@@ -38,11 +39,11 @@ pub struct Request {
     pub query: Query,
     pub scorer: Scorer,
     pub json_form: JsonForm,
-    /// The keys of `INKEYS`.
+    /// The keys to which `INKEYS` restricts the search.
     pub keys: Option<Vec<Vec<u8>>>,
-    /// The fields of each row, by name.
+    /// The fields of each result row, as pairs of name and source.
     pub outputs: Vec<(Vec<u8>, Origin)>,
-    /// Whether the whole document follows them.
+    /// Whether each row also contains the whole document, after the fields in `outputs`.
     pub shows_all_fields: bool,
 }
 
@@ -55,13 +56,14 @@ pub enum Kind {
 /// Which documents of an index a request covers.
 #[derive(Clone, Copy)]
 pub enum Part<'a> {
-    /// All. The results are final.
+    /// The request covers all documents, so its results are final.
     Whole,
-    /// Those with these slots. The results must be [merged](Request::merge).
+    /// The request covers only documents whose hash slot satisfies the predicate, so its results
+    /// must be [merged](Request::merge).
     Slots(&'a dyn Fn(u16) -> bool),
 }
 
-/// The options of `FT.SEARCH`.
+/// The `FT.SEARCH` options that control paging, sorting and the content of each result.
 #[derive(Debug)]
 pub struct Listing {
     pub window: Range<usize>,
@@ -77,26 +79,27 @@ pub struct Listing {
 pub struct Cursor {
     /// Number of rows in each reply.
     pub count: usize,
-    /// In milliseconds.
+    /// How long the cursor may be idle before it is closed, in milliseconds.
     pub max_idle: u64,
 }
 
-/// Where a value of a row comes from.
+/// The source of a value in a result row.
 #[derive(Clone, Debug)]
 pub enum Origin {
     Key,
     Score,
-    /// The distance of `KNN`.
+    /// The document's distance from the `KNN` query vector.
     Nearest,
-    /// The distance of `VECTOR_RANGE`.
+    /// The document's distance from the query vector of a `VECTOR_RANGE` condition.
     Range(Arc<Similarity>),
-    /// The number or the sort key that the index has.
+    /// A numeric value or sort key that is stored in the index.
     Column(FieldNumber),
     Stored(Arc<Selector>),
 }
 
 impl Origin {
-    /// The field or the path that must be read from the store.
+    /// Returns the hash field or JSON path that must be read from the store to produce this value,
+    /// if any.
     pub fn field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
         match self {
             Origin::Range(to) => Some(&schema.fields[to.field].selector.text),
@@ -107,7 +110,7 @@ impl Origin {
 }
 
 impl Listing {
-    /// The order of the results.
+    /// Compares two results by the `SORTBY` key if there is one, and otherwise by descending score.
     pub fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
         match &self.sort {
             Some((_, direction)) => direction
@@ -123,7 +126,8 @@ fn by_distance(one: &Rank, other: &Rank) -> Ordering {
 }
 
 impl Request {
-    /// Options that give the request the same meaning on a node with other settings.
+    /// Returns the options to send with a forwarded request, so that a node with different settings
+    /// interprets it the same way.
     pub fn settings(&self) -> [(&'static str, u64); 4] {
         [
             ("DIALECT", self.dialect.into()),
@@ -137,7 +141,7 @@ impl Request {
         if let Kind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
     }
 
-    /// The fields of a hash that a row needs.
+    /// Returns the hash fields that must be read to build a result row.
     pub fn needed_fields(&self) -> Vec<&[u8]> {
         let is_shown = matches!(self.kind, Kind::Search(Listing { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
@@ -148,10 +152,11 @@ impl Request {
         names
     }
 
-    /// The final results from those of [parts](Part::Slots) that cover each slot once.
+    /// Merges [partial results](Part::Slots), which together must cover each slot exactly once,
+    /// into the final results.
     ///
     /// # Errors
-    /// Those of `host`, and of the expressions of an aggregation.
+    /// Fails if `host` aborts the work, or if an aggregation expression cannot be evaluated.
     pub fn merge(&self, parts: Vec<Found>, host: &dyn Host) -> Result<Found> {
         let mut total = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.total));
         let mut rows: Vec<Row> = parts.into_iter().flat_map(|part| part.rows).collect();

@@ -1,4 +1,4 @@
-//! The formulas of `SCORER`.
+//! The relevance scoring functions that the `SCORER` option can select.
 
 use crate::error::{Result, SearchError, invalid, quoted};
 
@@ -6,14 +6,15 @@ use crate::error::{Result, SearchError, invalid, quoted};
 pub enum Scorer {
     Bm25,
     Bm25Tanh,
-    /// `BM25` of Redis, which ignores the length of the document.
+    /// Redis's legacy `BM25` scorer, which ignores the length of the document.
     OldBm25,
     TfIdf,
     TfIdfByLength,
-    /// The sum of the frequencies; of a union, the highest.
+    /// Sums the term frequencies, but takes the maximum over the branches of a union.
     DisMax,
     DocumentScore,
-    /// It compares payloads, and a query here has none. So each score is 0.
+    /// Scores by the Hamming distance between payloads. Query payloads are not supported, so every
+    /// score is 0.
     Hamming,
 }
 

@@ -15,10 +15,10 @@ use crate::schema::{FieldKind, Flag, Schema};
 use crate::words::{Words, bad, parse_number};
 
 impl Request {
-    /// Parses the arguments of `FT.SEARCH` from the query on.
+    /// Parses the arguments of `FT.SEARCH`, starting with the query.
     ///
     /// # Errors
-    /// If one is malformed, or names a feature that this crate lacks. Those of `memory`.
+    /// Fails if an argument is malformed or unsupported, or if the budget in `memory` is exhausted.
     pub fn search(
         schema: &Arc<Schema>,
         args: Args<'_>,
@@ -116,7 +116,7 @@ pub(super) fn direction(words: &mut Words<'_>) -> Direction {
     }
 }
 
-/// The column of a field, if the index has the values by which it is sorted.
+/// Returns the index column of the named field, if the index stores its sort values.
 pub(super) fn column(schema: &Schema, name: &[u8]) -> Option<Origin> {
     let number = schema.find(name)?;
     let field = &schema.fields[number];

@@ -8,11 +8,12 @@ use crate::error::{Result, SearchError, invalid, limit, quoted};
 use crate::words::{Words, bad};
 
 const MAX_FIELDS: usize = 1024;
-/// Ends the options of a field. No field can be mistaken for it, as `ADD` is no type.
+/// Arguments that terminate a field's options. They cannot be mistaken for a field definition,
+/// because `ADD` is not a field type.
 const SEPARATOR: [&str; 2] = ["SCHEMA", "ADD"];
 
-/// The words to insert before a field that `FT.ALTER` adds. Empty unless the field is named like an
-/// option, because Redis rejects these words.
+/// Returns the arguments to insert before a field added by `FT.ALTER`. Because Redis rejects this
+/// separator, it is used only if the field's name could be mistaken for an option.
 pub fn separator_before(identifier: &[u8]) -> &'static [&'static str] {
     let flags = [FieldKind::Text { weight: 1.0 }, FieldKind::Tag { separator: None }].map(flags_of);
     let flags = flags.into_iter().flatten().map(|flag| flag.name());
@@ -89,7 +90,7 @@ fn flags_of(kind: FieldKind) -> &'static [Flag] {
     }
 }
 
-/// Parses an option with a value. Returns whether there was one.
+/// Parses a field option that takes a value, and returns whether one was present.
 fn parse_option(kind: &mut FieldKind, words: &mut Words<'_>) -> Result<bool> {
     match kind {
         FieldKind::Text { .. } if words.take("PHONETIC") => {

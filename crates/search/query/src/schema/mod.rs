@@ -15,7 +15,7 @@ use crate::aggregate::Expression;
 use crate::error::{Result, invalid};
 use crate::text::Language;
 
-/// The type of the keys of an index.
+/// The type of the keys that an index covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Hash,
@@ -25,9 +25,10 @@ pub enum Source {
 #[derive(Debug)]
 pub struct Schema {
     pub source: Source,
-    /// Never empty.
+    /// The key prefixes that the index covers. There is always at least one, which may be the empty
+    /// prefix.
     pub prefixes: Vec<Vec<u8>>,
-    /// The condition of `FILTER`, with its text.
+    /// The `FILTER` condition, as its source text and its parsed expression.
     pub filter: Option<(Vec<u8>, Expression)>,
     pub language: Language,
     pub language_field: Option<Selector>,
@@ -36,29 +37,32 @@ pub struct Schema {
     pub payload_field: Option<Selector>,
     pub stop_words: BTreeSet<Vec<u8>>,
     pub has_own_stop_words: bool,
-    /// Options by which Redis stores less. Here they change nothing.
+    /// Options such as `NOOFFSETS` that make Redis store less. They are accepted but have no
+    /// effect.
     pub hints: Vec<String>,
     pub fields: Vec<Field>,
 }
 
-/// The place of a field in [`Schema::fields`].
+/// The index of a field in [`Schema::fields`].
 pub type FieldNumber = usize;
 
-/// Where a document has a value: in a field of a hash, or at a path.
+/// Locates a value in a document, either by hash field name or by JSON path.
 #[derive(Clone, Debug)]
 pub struct Selector {
     pub text: Vec<u8>,
-    /// `None` in an index of hashes.
+    /// The parsed JSON path, or `None` if the index covers hashes.
     pub path: Option<Path>,
-    /// Whether it is that of a `SORTABLE` field. In each dialect, a single scalar is then returned without an array.
+    /// Whether the selector belongs to a `SORTABLE` field. If so, a single scalar is returned
+    /// without an enclosing array in every dialect.
     pub is_sortable: bool,
 }
 
 #[derive(Debug)]
 pub struct Field {
-    /// Shared with the requests that name the field, as a parsed path is large.
+    /// The location of the field's value in a document. Requests share it rather than copy it,
+    /// because a parsed path is large.
     pub selector: Arc<Selector>,
-    /// The name in queries.
+    /// The name by which queries refer to this field.
     pub name: Vec<u8>,
     pub kind: FieldKind,
     pub flags: BTreeSet<Flag>,
@@ -73,12 +77,12 @@ pub enum FieldKind {
     Vector(VectorField),
 }
 
-/// In the order of `FT.INFO`.
+/// A boolean option of a schema field. The variants are in the order in which `FT.INFO` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Flag {
     CaseSensitive,
     Sortable,
-    /// The value by which a field is sorted keeps its case.
+    /// The field's sort key is not converted to lowercase (`UNF`).
     Unnormalized,
     NoStem,
     NoIndex,
@@ -119,7 +123,7 @@ impl Field {
         self.flags.contains(&flag)
     }
 
-    /// The weight of its words. 0 unless it is a text.
+    /// Returns the scoring weight of a text field, or 0 for any other kind of field.
     pub fn weight(&self) -> f64 {
         if let FieldKind::Text { weight } = self.kind { weight } else { 0.0 }
     }
@@ -152,7 +156,7 @@ impl Schema {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// The fields of a hash that indexing reads.
+    /// Returns the hash fields that must be read to index a key.
     pub fn needed_fields(&self) -> Vec<&[u8]> {
         let special = [&self.language_field, &self.score_field].into_iter().flatten();
         let selectors = self.fields.iter().map(|field| &*field.selector).chain(special);
@@ -167,7 +171,8 @@ impl Schema {
         self.fields.iter().position(|field| field.name == name)
     }
 
-    /// Where the value is that a client calls `name`. `None` if no document can have it.
+    /// Resolves `name` as a schema field, or else as a raw hash field or JSON path. Returns `None`
+    /// if it is not a valid path.
     pub(crate) fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
         match self.find(name) {
             Some(number) => Some(Arc::clone(&self.fields[number].selector)),

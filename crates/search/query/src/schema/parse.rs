@@ -8,14 +8,14 @@ use crate::error::{Result, SearchError, invalid, limit};
 use crate::text::{Language, STOP_WORDS, lower_case};
 use crate::words::{Words, bad};
 
-/// Each write of a key is compared with all prefixes.
+/// Maximum number of key prefixes per index. Every written key is compared against all of them.
 const MAX_PREFIXES: usize = 128;
 
 impl Schema {
-    /// Parses the arguments after the name of the index.
+    /// Parses the `FT.CREATE` arguments that follow the index name.
     ///
     /// # Errors
-    /// If one is malformed, or names a feature that this crate lacks.
+    /// Fails if an argument is malformed or requests an unsupported feature.
     pub fn parse(args: Args<'_>) -> Result<Schema> {
         let mut words = Words(args);
         let mut schema = Schema {
@@ -32,7 +32,7 @@ impl Schema {
             hints: Vec::new(),
             fields: Vec::new(),
         };
-        // They are paths if `ON JSON` follows.
+        // Defer parsing these field names, because a later `ON JSON` would make them JSON paths.
         let mut language_field = None;
         let mut score_field = None;
         let mut payload_field = None;
@@ -90,7 +90,8 @@ impl Schema {
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                 self.hints.push(option);
             }
-            // An index has all keys with its prefixes, and lasts until it is dropped.
+            // These options are unsupported, because an index always contains all keys with its
+            // prefixes and exists until it is dropped.
             "SKIPINITIALSCAN" | "TEMPORARY" | "INDEXALL" => {
                 return Err(SearchError::Unsupported(option));
             }

@@ -1,4 +1,4 @@
-//! Fields with vectors, and the bytes of their numbers.
+//! Vector field definitions, and the decoding of binary vectors.
 
 use aryavarth_vectors::{GraphOptions, Metric, Shape};
 use half::{bf16, f16};
@@ -14,12 +14,13 @@ const METRICS: [(&str, Metric); 3] =
 pub struct VectorField {
     pub shape: Shape,
     pub number_type: NumberType,
-    /// `EF_RUNTIME`
+    /// The `EF_RUNTIME` option: the number of candidates that an HNSW search keeps.
     pub effort: Option<usize>,
     pub epsilon: f32,
 }
 
-/// How a hash or a parameter has a number, in little-endian order. Distances use 32 bits.
+/// The little-endian encoding of vector components in a hash field or query parameter. Distances
+/// are always computed with 32-bit floats.
 #[derive(Clone, Copy, Debug)]
 pub struct NumberType {
     pub name: &'static str,
@@ -79,7 +80,8 @@ impl VectorField {
                     metric = Some(found.ok_or_else(unknown)?.1);
                 }
                 ("DIM", _) => dimensions = Some(positive(&mut options, &option)?),
-                // They only say how Redis allocates memory.
+                // These options only control memory allocation in Redis, so they are validated and
+                // ignored.
                 ("INITIAL_CAP" | "BLOCK_SIZE", _) => _ = options.number::<u64>(&option)?,
                 ("M", Some(graph)) => graph.m = positive(&mut options, &option)?,
                 ("EF_CONSTRUCTION", Some(graph)) => {
@@ -106,7 +108,8 @@ impl VectorField {
         METRICS.iter().find(|(_, metric)| *metric == self.shape.metric).map_or("", |row| row.0)
     }
 
-    /// The numbers in these bytes, or why they are no vector of this field.
+    /// Decodes a binary vector, or returns a message that explains why it is invalid for this
+    /// field.
     pub fn decode(&self, bytes: &[u8]) -> std::result::Result<Vec<f32>, String> {
         let length = bytes.len();
         let expected = self.shape.dimensions * self.number_type.bytes;

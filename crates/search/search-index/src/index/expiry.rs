@@ -1,4 +1,4 @@
-//! Finds the keys that must be read again, as they or their fields have expired.
+//! Finds the keys that must be reindexed because they, or some of their fields, have expired.
 
 use super::Index;
 use crate::error::Result;
@@ -9,7 +9,8 @@ impl Index {
         self.first_deadline <= now
     }
 
-    /// Up to `most` keys whose deadlines are not after `now`. A key is returned until it is set again.
+    /// Returns up to `most` keys whose expiry time is at or before `now`. A key keeps being
+    /// returned until it is reindexed.
     pub fn expired(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
         if !self.may_have_expired(now) {
             return Ok(Vec::new());

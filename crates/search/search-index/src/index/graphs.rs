@@ -1,4 +1,4 @@
-//! The background work on the vectors of an index.
+//! Background maintenance of an index's vector graphs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use aryavarth_vectors::VectorIndex;
 
 use super::Index;
 
-/// The edges of the graphs of an index, by the name of their field. They may be outdated.
+/// The serialized edges of an index's vector graphs, keyed by field name. They may be older than
+/// the index.
 pub type SavedGraphs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Index {
@@ -15,23 +16,24 @@ impl Index {
         self.vectors.values_mut().for_each(VectorIndex::end_loading);
     }
 
-    /// Whether a graph lacks vectors, or has removed ones. Searches are slower then, but complete.
+    /// Returns whether any graph still has vectors to insert or remove. Until that is done,
+    /// searches are slower but still complete.
     pub fn has_work(&self) -> bool {
         self.vectors.values().any(VectorIndex::has_work)
     }
 
-    /// Works on a graph for about a millisecond.
+    /// Performs about a millisecond of pending maintenance on one vector graph.
     pub fn work(&mut self) {
         self.vectors.values_mut().find(|it| it.has_work()).map(VectorIndex::work);
     }
 
-    /// Works for about a millisecond on a graph whose removed vectors take much memory. Returns whether
-    /// there was one.
+    /// Performs about a millisecond of maintenance on a graph in which deleted vectors use a lot of
+    /// memory. Returns whether there was such a graph.
     pub fn make_room(&mut self) -> bool {
         self.vectors.values_mut().find(|it| it.is_crowded()).map(VectorIndex::work).is_some()
     }
 
-    /// Rises with each change of a graph.
+    /// Returns a counter that increases whenever a vector graph changes.
     pub fn graph_changes(&self) -> u64 {
         self.vectors.values().map(VectorIndex::changes).sum()
     }
@@ -41,7 +43,7 @@ impl Index {
         graphs.filter(|(_, edges)| !edges.is_empty()).collect()
     }
 
-    /// The vector indexes, with the names of their fields.
+    /// Iterates over the vector indexes, each with the name of its field.
     pub fn vectors(&self) -> impl Iterator<Item = (&[u8], &VectorIndex)> {
         self.vectors.iter().map(|(field, vectors)| (&*self.schema.fields[*field].name, vectors))
     }

@@ -1,4 +1,4 @@
-//! Replaces the document of a key.
+//! Adds, replaces and removes the document for a key.
 
 use std::collections::HashMap;
 
@@ -14,22 +14,23 @@ use super::Index;
 use crate::columns::{self, ENTRIES, Entry, KEYS, LONG_TERMS};
 use crate::terms::{self, LONGEST_TEXT, STEM_END, Space, TermKind};
 
-/// The distance between two texts of one field, so that no phrase spans them.
+/// The position gap inserted between the values of a multi-valued text field, so that no phrase can
+/// match across them.
 const WORDS_IN_A_GAP: u32 = 101;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
-    /// The key has a value that the index cannot take.
+    /// The key contains a value that cannot be indexed.
     Failed,
 }
 
 impl Index {
-    /// Replaces the document of a key that the schema covers. `None` removes it. A key that `memory`
-    /// refuses counts as failed.
+    /// Replaces the document for a key that the schema covers, or removes it if `stored` is `None`.
+    /// A key that exceeds the `memory` limit is recorded as an indexing failure.
     ///
     /// # Errors
-    /// If a file is corrupt.
+    /// Fails if a segment file is corrupt.
     pub fn set(
         &mut self,
         key: &[u8],
@@ -84,7 +85,8 @@ impl Index {
             Ok(None) if deadline.is_none() => return,
             Ok(None) => self.begin_document(key, &bare, deadline),
             Err(why) => {
-                // Another document, so that the next flush drops an unfinished one.
+                // Record the failure under a new document number, so that the next flush drops any
+                // partially added document.
                 let number = self.begin_document(key, &bare, deadline);
                 self.failed.insert(number);
                 self.note_failure(key, &why);
@@ -125,11 +127,13 @@ impl Index {
                 writer.add(field, values, sort_key.as_deref()).is_ok()
             })
         });
-        // Only `memory` can refuse, and it repeats its error.
+        // Adding fields can only fail on the memory limit, and checking the limit again returns the
+        // same error.
         memory.reserve(0)
     }
 
-    /// Vectors that the `old` document has, too, keep their places in the graph.
+    /// Adds the vectors of a document. Vectors that are unchanged from the `old` document keep
+    /// their nodes in the graph.
     fn add_vectors(
         &mut self,
         (key, old, new): (&[u8], Option<u32>, u32),
@@ -159,7 +163,8 @@ struct FieldWriter<'w> {
     buffer: &'w mut Buffer,
     memory: &'w dyn Memory,
     language: Language,
-    /// Of the next word. As in Redis, positions continue from one text field to the next.
+    /// The position of the next word. As in Redis, positions continue from one text field to the
+    /// next.
     position: u32,
     term: Vec<u8>,
 }
@@ -199,7 +204,7 @@ impl FieldWriter<'_> {
     }
 
     fn add_number(&mut self, field: FieldNumber, number: f64) -> Result<()> {
-        // Without the sign of zero, so that equal numbers have equal bytes.
+        // Adding 0.0 turns negative zero into zero, so that equal numbers have identical bytes.
         self.buffer.add_value(columns::values(field), &(number + 0.0).to_le_bytes());
         self.add_term(Space::of(TermKind::Number, field), &terms::ordered(number).to_be_bytes(), 0);
         self.memory.reserve(0)
@@ -240,7 +245,7 @@ impl FieldWriter<'_> {
     }
 }
 
-/// Adds what the scorers need of a document to its entry.
+/// Computes the document's scoring statistics and stores them in `entry`.
 fn weigh(
     schema: &Schema,
     document: &Document,
@@ -266,7 +271,8 @@ fn weigh(
     Ok(Entry { score: document.score as f32, length: length as f32, top_frequency, ..entry })
 }
 
-/// An upper estimate for the memory of a vector of a field, in bytes: its code twice, and its edges.
+/// Returns an upper estimate of the memory for one vector of `field`, in bytes: two copies of its
+/// code, plus its graph edges.
 fn vector_size(field: &Field) -> usize {
     let FieldKind::Vector(vector) = field.kind else { return 0 };
     let edges = vector.shape.graph.map_or(0, |graph| 10 * graph.m.clamp(8, 64));

@@ -1,4 +1,4 @@
-//! The segments and the buffer of an index, with one numbering of their documents.
+//! The segments and write buffer of an index, whose documents share one contiguous numbering.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use roaring::RoaringBitmap;
 
 use crate::error::Result;
 
-/// Maximum number of documents that are handled together.
+/// Maximum number of documents that are processed in one batch.
 const BATCH: usize = 4096;
 
 #[derive(Default)]
 pub struct Layers {
     segments: Vec<Arc<Segment>>,
-    /// For each segment, the number behind its last document.
+    /// The exclusive end of each segment's range of document numbers.
     ends: Vec<u32>,
     buffer: Buffer,
-    /// The sum of what the changes of the buffer have allocated, in bytes.
+    /// The net number of bytes allocated by all changes to the buffer.
     buffer_memory: isize,
 }
 
@@ -27,7 +27,7 @@ impl Layers {
         &self.segments
     }
 
-    /// The segment at this place, or the buffer behind the last one.
+    /// Returns the layer at index `place`. The buffer comes after the last segment.
     pub fn at(&self, place: usize) -> Layer<'_> {
         let base = self.ends[..place].last().map_or(0, |end| *end);
         match self.segments.get(place) {
@@ -36,7 +36,7 @@ impl Layers {
         }
     }
 
-    /// The oldest first.
+    /// Iterates over all layers from oldest to newest, ending with the buffer.
     pub fn all(&self) -> impl DoubleEndedIterator<Item = Layer<'_>> {
         (0..=self.segments.len()).map(|place| self.at(place))
     }
@@ -45,7 +45,7 @@ impl Layers {
         self.at(self.segments.len())
     }
 
-    /// The place of the layer that has a document.
+    /// Returns the index of the layer that contains `document`.
     pub fn place_of(&self, document: u32) -> usize {
         self.ends.partition_point(|end| *end <= document)
     }
@@ -54,7 +54,7 @@ impl Layers {
         Ok(self.at(self.place_of(document)).column(column)?.get(document))
     }
 
-    /// Divides documents into sorted lists, each within one layer. None is empty.
+    /// Splits `documents` into sorted, non-empty batches that each belong to a single layer.
     pub fn batches(
         &self,
         documents: &RoaringBitmap,
@@ -73,14 +73,16 @@ impl Layers {
         self.buffer_memory.max(0) as usize
     }
 
-    /// `change` neither keeps nor frees memory outside of the buffer.
+    /// Applies `change` to the buffer and measures its allocations. `change` must not retain or
+    /// free memory outside the buffer.
     pub fn change_buffer<R>(&mut self, change: impl FnOnce(&mut Buffer) -> R) -> R {
         let (result, growth) = measure(|| change(&mut self.buffer));
         self.buffer_memory += growth;
         result
     }
 
-    /// Empties the buffer. `segment` has those of its documents that remain.
+    /// Clears the buffer and appends `segment`, which contains the buffer's remaining live
+    /// documents.
     pub fn replace_buffer(&mut self, segment: Option<Segment>) {
         (self.buffer, self.buffer_memory) = Default::default();
         self.replace_segments(self.segments.len()..self.segments.len(), segment);

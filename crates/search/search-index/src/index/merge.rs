@@ -1,4 +1,5 @@
-//! Writes the buffer as a segment, and merges segments. A merge needs the index only at its start and end.
+//! Flushes the buffer to a segment, and merges segments. A merge needs access to the index only
+//! when it is planned and when it is finished.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,18 +11,18 @@ use super::Index;
 use super::merge_policy::{self, Effort, Size};
 use crate::terms::word_of_form;
 
-/// Adjacent segments that should become one.
+/// A run of adjacent segments that has been selected for merging.
 pub struct PlannedMerge {
-    /// The place of the first one.
+    /// The index of the first segment to merge.
     first: usize,
-    /// Each with the number of its first document.
+    /// The segments to merge, each with the number of its first document.
     segments: Vec<(Arc<Segment>, u32)>,
-    /// Their documents that were no longer current.
+    /// The documents in the merged segments that were already obsolete when the merge was planned.
     dropped: RoaringBitmap,
 }
 
 impl PlannedMerge {
-    /// `None` if no document remains.
+    /// Writes the merged segment. Returns `None` if no live documents remain.
     pub fn write(
         &self,
         to: Destination<'_>,
@@ -31,7 +32,7 @@ impl PlannedMerge {
         write(&Vec::from_iter(layers), &self.dropped, to, is_cancelled)
     }
 
-    /// The length of the segments, in bytes.
+    /// Returns the total size of the input segments, in bytes.
     pub fn bytes(&self) -> usize {
         self.segments.iter().map(|(segment, _)| segment.bytes()).sum()
     }
@@ -48,7 +49,7 @@ fn write(
 }
 
 impl Index {
-    /// Number of documents in the buffer, current or not.
+    /// Returns the number of documents in the buffer, including obsolete ones.
     pub fn buffered(&self) -> usize {
         self.layers.buffer().documents().len()
     }
@@ -62,8 +63,8 @@ impl Index {
         Ok(())
     }
 
-    /// The next merge, if one is due. Segments in memory move to a folder, but none leaves one.
-    /// A merged segment has up to about `most_bytes`.
+    /// Plans the next merge, if one is due, limiting its output to about `most_bytes`. In-memory
+    /// segments may be moved to disk, but never the reverse.
     pub fn plan_merge(
         &self,
         effort: Effort,
@@ -90,7 +91,8 @@ impl Index {
         })
     }
 
-    /// Replaces the segments of a plan by what it has written. Ignores a plan that is outdated.
+    /// Replaces the input segments of `plan` with the merged segment. Does nothing if they have
+    /// changed since the plan was made.
     pub fn finish_merge(&mut self, plan: &PlannedMerge, merged: Option<Segment>) {
         let places = plan.first..plan.first + plan.segments.len();
         let is_unchanged = places.clone().zip(&plan.segments).all(|(place, (segment, base))| {
@@ -110,7 +112,7 @@ impl Index {
         outdated - &self.current
     }
 
-    /// Closes the gaps that these documents leave.
+    /// Renumbers the remaining documents to close the gaps left by the `dropped` ones.
     fn renumber(&mut self, dropped: &RoaringBitmap) {
         let Some(first) = dropped.min() else { return };
         for vectors in self.vectors.values_mut() {
@@ -126,7 +128,8 @@ impl Index {
     }
 }
 
-/// The old and the new number of each of some sorted documents.
+/// Returns the old and new number of each of the sorted `documents` once the `dropped` ones are
+/// removed.
 fn moves(
     documents: impl Iterator<Item = u32>,
     dropped: &RoaringBitmap,

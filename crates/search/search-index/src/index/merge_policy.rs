@@ -1,30 +1,32 @@
-//! Chooses segments to merge. Each segment costs a search a lookup, and each merge rewrites its documents.
+//! Chooses which segments to merge. This is a trade-off, because every segment adds a lookup to
+//! each search, while every merge rewrites its documents.
 
 use std::ops::Range;
 
 use aryavarth_postings::Segment;
 
-/// The limits of a merged segment. They bound the memory and the time of a merge.
+/// Maximum number of documents in a merged segment. Together with the term and byte limits, it
+/// bounds a merge's memory and duration.
 const MAX_DOCUMENTS: f64 = 500_000.0;
 const MAX_TERMS: f64 = 2_000_000.0;
 const MAX_BYTES: usize = 256 << 20;
 /// Maximum number of segments in one merge.
 const MAX_MERGED: usize = 32;
-/// A segment with a lower share of current documents is rewritten.
+/// A segment is rewritten when its fraction of live documents falls below this threshold.
 const MIN_CURRENT: f64 = 0.6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Keys keep changing, so each merge must save several segments.
+    /// Keys are still being written, so only merges that combine many segments are worthwhile.
     Busy,
     Idle,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Size {
-    /// The share of its documents that are current.
+    /// The fraction of the segment's documents that are still live.
     current: f64,
-    /// The share of a full segment that they fill.
+    /// The size of the live documents, as a fraction of the maximum segment size.
     fill: f64,
 }
 
@@ -38,8 +40,8 @@ impl Size {
     }
 }
 
-/// The longest run in which no segment dominates, or else a segment with much garbage. A segment
-/// without a size stays.
+/// Chooses the longest run of segments in which none dominates in size, or else a single segment
+/// with many obsolete documents. Segments whose size is `None` are never chosen.
 pub(super) fn choose(sizes: &[Option<Size>], effort: Effort) -> Option<Range<usize>> {
     let (fewest, largest_share) = match effort {
         Effort::Busy => (8, 0.3),

@@ -1,15 +1,18 @@
-//! An index: layers of documents, and the sets of those that are current.
+//! A search index, consisting of append-only layers of documents and bitmaps of those that are
+//! still current.
 //!
 //! ```text
 //!  number   0              5,000     5,600     5,612
 //!           │ segment ░░   │ segment │ buffer ░ │        ░ replaced or removed
 //! ```
 //!
-//! A changed key becomes a new document at the end. A merge drops the old one, and renumbers all behind it.
+//! Documents are never updated in place. When a key changes, it is appended as a new document, and
+//! the old one is removed from the bitmaps. A later merge drops the old document and renumbers all
+//! documents after it.
 //!
 //! # Invariants
-//! - Of the documents of a key, only the last can be current.
-//! - `indexed` and `failed` are disjoint parts of `current`. Only indexed documents have vectors.
+//! - Only the newest document of a key can be current.
+//! - `indexed` and `failed` are disjoint subsets of `current`. Only indexed documents have vectors.
 
 mod expiry;
 mod graphs;
@@ -42,45 +45,49 @@ use crate::terms::Space;
 pub struct Index {
     schema: Arc<Schema>,
     layers: Layers,
-    /// Also has keys that the filter of the schema leaves out until one of their fields expires.
+    /// The documents that have not been replaced or removed. This includes keys that the schema's
+    /// filter excludes, but that must be checked again when a field expires.
     current: RoaringBitmap,
     /// The documents that searches can find.
     indexed: RoaringBitmap,
-    /// Those with a value that does not fit its field.
+    /// The documents that could not be indexed, for example because a value does not match its
+    /// field's type.
     failed: RoaringBitmap,
     summary: Summary,
     vectors: BTreeMap<FieldNumber, VectorIndex>,
-    /// The documents whose vectors are only in the files yet.
+    /// The documents whose vectors have not been loaded from the segment files yet.
     unloaded: Range<u32>,
-    /// No current document has an earlier deadline.
+    /// A lower bound on the expiry times of all current documents.
     first_deadline: u64,
-    /// Whether the layers get the codes of vectors, which only a restart needs.
+    /// Whether vector codes are also written to the layers, which is needed only to restore the
+    /// index after a restart.
     is_savable: bool,
 }
 
-/// Facts about all documents.
+/// Aggregate statistics and metadata about all documents in an index.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Summary {
-    /// The sum of [`Entry::length`] of the indexed documents.
+    /// The sum of [`Entry::length`] over all indexed documents.
     #[prost(double, tag = 1)]
     pub length: f64,
-    /// The same of [`Entry::records`].
+    /// The sum of [`Entry::records`] over all indexed documents.
     #[prost(uint64, tag = 2)]
     pub records: u64,
-    /// A bit for each language that a term may have.
+    /// A bitmask of the languages in which terms may have been indexed.
     #[prost(uint32, tag = 3)]
     pub languages: u32,
     #[prost(bytes = "vec", optional, tag = 4)]
     pub failed_key: Option<Vec<u8>>,
-    /// Why that key has failed.
+    /// The reason why `failed_key` could not be indexed.
     #[prost(string, optional, tag = 5)]
     pub failure: Option<String>,
-    /// The fields whose sort key has differed from their value in some document, in order.
+    /// The sorted numbers of the fields whose sort key has differed from the original value in at
+    /// least one document.
     #[prost(uint32, repeated, tag = 6)]
     pub inexact: Vec<u32>,
 }
 
-/// Numbers of documents.
+/// The numbers of documents that were indexed and that failed to be indexed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub indexed: u64,
@@ -88,7 +95,8 @@ pub struct Counts {
 }
 
 impl Index {
-    /// An empty index. Call [`end_loading`](Index::end_loading) once it has all keys.
+    /// Creates an empty index. Call [`end_loading`](Index::end_loading) once all existing keys have
+    /// been added.
     pub fn new(schema: Arc<Schema>, graphs: &SavedGraphs) -> Index {
         let vectors = schema.fields.iter().enumerate().filter_map(|(number, field)| {
             let FieldKind::Vector(vector) = field.kind else { return None };
@@ -109,7 +117,8 @@ impl Index {
         }
     }
 
-    /// For an index that is never saved. It needs less memory for vectors.
+    /// Marks the index as one that will never be saved, which reduces the memory needed for
+    /// vectors.
     pub fn transient(self) -> Index {
         Index { is_savable: false, ..self }
     }
@@ -134,17 +143,19 @@ impl Index {
         self.layers.segments()
     }
 
-    /// Why the index must be rebuilt. A result of a search is valid only if this is `None` afterwards.
+    /// Returns any detected corruption, which requires rebuilding the index. A search result is
+    /// valid only if this returns `None` afterwards.
     pub fn corruption(&self) -> Option<PostingsError> {
         self.segments().iter().find_map(|segment| segment.corruption())
     }
 
-    /// Reads all files, to find bytes that have changed since their first check.
+    /// Rereads all segment files to detect corruption that has occurred since they were first
+    /// verified.
     pub fn verify(&self) -> Result<()> {
         Ok(self.segments().iter().try_for_each(|segment| segment.verify(0..usize::MAX))?)
     }
 
-    /// The current document of a key.
+    /// Returns the number of the current document for `key`, if there is one.
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<u32>> {
         let term = Space::KEYS.term(key);
         for layer in self.layers.all().rev() {
@@ -163,25 +174,26 @@ impl Index {
         self.layers.value(KEYS, document)
     }
 
-    /// Sets the last failure that `FT.INFO` shows.
+    /// Records the most recent indexing failure, which `FT.INFO` reports.
     pub fn note_failure(&mut self, key: &[u8], why: &str) {
         (self.summary.failed_key, self.summary.failure) =
             (Some(key.to_vec()), Some(why.to_owned()));
     }
 
-    /// The heap memory, in bytes.
+    /// Returns the heap memory used by the index, in bytes.
     pub fn memory(&self) -> usize {
         let segments = self.segments().iter().map(|segment| segment.memory());
         let vectors = self.vectors.values().map(VectorIndex::memory);
         self.buffer_memory() + self.set_memory() + segments.chain(vectors).sum::<usize>()
     }
 
-    /// The part of the memory that a [flush](Index::flush) frees.
+    /// Returns the memory used by the write buffer, in bytes, which a [flush](Index::flush)
+    /// releases.
     pub fn buffer_memory(&self) -> usize {
         self.layers.buffer_memory()
     }
 
-    /// The part for the sets of documents.
+    /// Returns the memory used by the document bitmaps, in bytes.
     pub(crate) fn set_memory(&self) -> usize {
         [&self.current, &self.indexed, &self.failed]
             .map(RoaringBitmap::serialized_size)
@@ -189,19 +201,19 @@ impl Index {
             .sum()
     }
 
-    /// The length of the files, in bytes.
+    /// Returns the total size of the segment files on disk, in bytes.
     pub fn file_bytes(&self) -> usize {
         self.segments().iter().filter(|it| it.name().is_some()).map(|it| it.bytes()).sum()
     }
 
-    /// Number of documents that searches can find.
+    /// Returns the number of searchable documents.
     pub fn documents(&self) -> u64 {
         self.indexed.len()
     }
 
-    /// The keys of the documents that searches can find.
+    /// Returns the keys of all searchable documents in `part`.
     pub fn keys(&self, part: Part<'_>, memory: &dyn Memory) -> Result<Vec<Vec<u8>>> {
-        // The caller may delete them.
+        // Verify the files first, because the caller may delete the returned keys.
         self.verify()?;
         let copy = |document| {
             let key = self.key(document)?;
@@ -217,7 +229,7 @@ impl Index {
         Ok(Counts { indexed: indexed?.len(), failed: failed?.len() })
     }
 
-    /// Those of `documents` that belong to the part.
+    /// Returns the subset of `documents` whose hash slots belong to `part`.
     pub(crate) fn restrict(
         &self,
         documents: RoaringBitmap,

@@ -1,5 +1,5 @@
-//! What a restart needs of an index besides the files of its segments. The buffer is not saved: the caller
-//! sets its keys again.
+//! Saves and restores the index state that a restart needs in addition to the segment files. The
+//! buffer is not saved, so the caller must reindex the keys that it contained.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ const LOADED_AT_ONCE: u32 = 1024;
 pub struct SavedIndex {
     #[prost(fixed64, repeated, tag = 1)]
     segments: Vec<u64>,
-    /// The current, the indexed and the failed documents.
+    /// The serialized bitmaps of the current, indexed and failed documents, in that order.
     #[prost(bytes = "vec", tag = 2)]
     sets: Vec<u8>,
     #[prost(message, required, tag = 3)]
@@ -27,7 +27,8 @@ pub struct SavedIndex {
 }
 
 impl Index {
-    /// Also returns the keys in the buffer. `None` if the index has a part that is only in memory.
+    /// Returns the state to save, and the buffered keys that must be reindexed after restoring it.
+    /// Returns `None` if the index is transient or has an in-memory segment.
     pub fn save(&self) -> Result<Option<(SavedIndex, Vec<Vec<u8>>)>> {
         let names = self.segments().iter().map(|segment| Some(segment.name()?.0));
         let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
@@ -51,8 +52,8 @@ impl Index {
         Ok(Some((saved, keys.collect::<Result<_>>()?)))
     }
 
-    /// Gives a new index the documents of a saved one with the same schema.
-    /// [`load_vectors`](Index::load_vectors) must follow.
+    /// Restores a saved index into this empty one, which must have the same schema. Call
+    /// [`load_vectors`](Index::load_vectors) afterwards.
     pub fn resume(mut self, saved: SavedIndex, folder: &Arc<Folder>) -> Result<Index> {
         let segments = saved.segments.iter().map(|name| Segment::open(folder, SegmentName(*name)));
         self.layers
@@ -72,7 +73,8 @@ impl Index {
         Ok(Index { summary: saved.summary, first_deadline: saved.first_deadline, unloaded, ..self })
     }
 
-    /// Copies the codes of some vectors from the files to memory. Returns false if all were loaded before.
+    /// Loads the next batch of vector codes from the segment files. Returns false if all were
+    /// already loaded.
     pub fn load_vectors(&mut self) -> Result<bool> {
         let step = self.unloaded.start..self.unloaded.end.min(self.unloaded.start + LOADED_AT_ONCE);
         for document in self.indexed.range(step.clone()) {

@@ -1,4 +1,5 @@
-//! Gathers documents of one layer, in any order. Inserting each into a bitmap would take far longer.
+//! Collects the matching documents of one layer in any order, which is much faster than inserting
+//! each into a roaring bitmap.
 
 use std::ops::Range;
 
@@ -9,14 +10,15 @@ use roaring::RoaringBitmap;
 use super::ITEMS_OF_UNIT;
 use crate::error::Result;
 
-/// If less than one in so many documents are gathered, sorting them is faster than a bit for each.
+/// While fewer than 1/n of a layer's documents have been collected, sorting a list is faster than
+/// using a bitset.
 const SPARSE: usize = 512;
 
 pub(super) struct Collector {
-    /// Begins at a multiple of 8.
+    /// The layer's range of document numbers, with its start rounded down to a multiple of 8.
     range: Range<u32>,
     few: Vec<u32>,
-    /// Empty while there are few.
+    /// A bitset over `range`, which is not allocated while the result is sparse.
     bits: Vec<u8>,
 }
 

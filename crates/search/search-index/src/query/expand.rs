@@ -1,4 +1,4 @@
-//! Finds the terms that a word or a pattern of a query stands for.
+//! Expands a query word or pattern into the matching terms of the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +15,22 @@ use crate::error::Result;
 use crate::index::Index;
 use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, Space, TermKind, word_of_form};
 
-/// From this limit of expansions on, which is the default, terms are not counted.
+/// An expansion limit of at least this value, which is the default, is treated as unlimited, so
+/// terms are not counted.
 const UNLIMITED: usize = i32::MAX as usize;
 
-/// Gets the text and the postings of a term.
+/// A callback that receives the text and postings of a term.
 type Show<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
 
 /// The words of one field and language in one layer.
 #[derive(Clone, Copy)]
 struct Vocabulary<'r> {
     layer: Layer<'r>,
-    /// The place of the layer.
+    /// The position of `layer` in the index's list of layers.
     place: usize,
     words: Space,
-    /// `None` in a field without stems.
+    /// The namespace of the links from stems to words, or `None` if the field does not use
+    /// stemming.
     forms: Option<Space>,
     host: &'r dyn Host,
 }
@@ -55,10 +57,10 @@ impl Index {
         })
     }
 
-    /// The distinct tags of a field, in order.
+    /// Returns the distinct tags of a field in sorted order.
     ///
     /// # Errors
-    /// If the schema has no such field of tags. Those of `host`.
+    /// Fails if the schema has no tag field with this name, or if `host` aborts the work.
     pub fn tags(&self, name: &[u8], part: Part<'_>, host: &dyn Host) -> Result<Vec<Vec<u8>>> {
         let field = self.schema().find(name).ok_or_else(|| invalid("No such field"))?;
         if !matches!(self.schema().fields[field].kind, FieldKind::Tag { .. }) {
@@ -79,7 +81,8 @@ impl Index {
 }
 
 impl<'r> Reader<'r> {
-    /// Passes each term to `found`, with the place of its layer and the weight of its field.
+    /// Calls `found` for each term that matches `pattern`, with its layer index, its postings and
+    /// the weight of its field.
     pub(super) fn expand(
         self,
         fields: &[FieldNumber],
@@ -90,13 +93,14 @@ impl<'r> Reader<'r> {
 
         let fuzzy =
             if let Pattern::Fuzzy(word, most) = pattern { Fuzzy::new(word, *most) } else { None };
-        // Building an automaton takes up to a millisecond.
+        // Check the timeout, because building a Levenshtein automaton can take up to a millisecond.
         fuzzy.iter().try_for_each(|_| host.check())?;
         let is_word = matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. });
         let matches = pattern.matcher();
         for &field in fields {
             let weight = index.schema().fields[field].weight();
-            // With a limit, the first terms of current documents count, whichever layers have them.
+            // If expansion is limited, keep the lexicographically first terms of live documents, so
+            // that the result does not depend on the layers.
             let mut first = BTreeMap::<Vec<u8>, Vec<_>>::new();
             for vocabulary in index.vocabularies(field, host) {
                 vocabulary.each_candidate(pattern, fuzzy.as_ref(), &mut |text, postings| {
@@ -120,7 +124,8 @@ impl<'r> Reader<'r> {
 }
 
 impl<'r> Vocabulary<'r> {
-    /// Shows each term that matches, once. For a pattern that is no word, it may show others.
+    /// Calls `show` once for each term that matches `pattern`. Unless the pattern is a plain word,
+    /// non-matching terms may be passed too.
     fn each_candidate(
         self,
         pattern: &Pattern,

@@ -1,4 +1,5 @@
-//! Groups documents by their columns, without a row for each. The memory then grows only with the groups.
+//! Evaluates `GROUPBY` directly on index columns, without building a row per document, so that
+//! memory grows only with the number of groups.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use crate::columns::{self, ENTRIES, Entry};
 use crate::error::Result;
 use crate::index::Index;
 
-/// A `GROUPBY` at the start of an aggregation, which needs only columns.
+/// A `GROUPBY` at the start of an aggregation that can be computed from index columns alone.
 pub(super) struct Grouping<'r> {
     keys: Vec<Property<'r>>,
-    /// What the reducers read.
+    /// The properties that the reducers read.
     inputs: Vec<Property<'r>>,
     reducers: &'r [Reducer],
 }
@@ -33,7 +34,7 @@ struct Property<'r> {
 struct Group {
     key: Vec<Value>,
     accumulators: Vec<Accumulator>,
-    /// That of its oldest document.
+    /// The write order of the group's oldest document, by which the groups are sorted.
     order: u64,
 }
 
@@ -68,7 +69,7 @@ impl<'r> Grouping<'r> {
         })
     }
 
-    /// Gives the pipeline the groups of these documents.
+    /// Groups `documents` and pushes the resulting groups into the pipeline.
     pub fn run(
         &self,
         reader: Reader<'_>,
@@ -93,7 +94,7 @@ impl<'r> Grouping<'r> {
                 for (field, column) in &keys {
                     let mut bytes = column.get(document);
                     if matches!(field.kind, FieldKind::Numeric) {
-                        // Only the first number counts.
+                        // A multi-valued numeric field is grouped by its first value only.
                         bytes = bytes.get(..8).unwrap_or_default();
                     }
                     host.spend(bytes.len() / BYTES_OF_UNIT)?;

@@ -1,5 +1,5 @@
-//! Answers a request. Each part of a query yields a bitmap of documents; only those that match all of it
-//! are scored, in batches.
+//! Executes search requests. Each node of the query tree yields a bitmap of documents, and only
+//! documents that match the whole query are scored, in batches.
 
 mod collector;
 mod expand;
@@ -15,16 +15,17 @@ use aryavarth_query::{Host, Part};
 
 use crate::index::Index;
 
-/// An index, and the host of one search in it.
+/// The context of one search: the index, and the host that reads keys and enforces limits.
 #[derive(Clone, Copy)]
 struct Reader<'r> {
     index: &'r Index,
     host: &'r dyn Host,
-    /// Other documents may match, but must not be read.
+    /// The slots that this search covers. Documents in other slots may match, but their keys must
+    /// not be read.
     part: Part<'r>,
-    /// Maximum number of terms that a pattern stands for, in each field.
+    /// Maximum number of terms that a pattern expands to in each field.
     max_terms: usize,
 }
 
-/// Number of postings, or of values of a column, that are one unit of work.
+/// Number of postings or column values that count as one unit of work.
 const ITEMS_OF_UNIT: usize = 32;

@@ -1,4 +1,5 @@
-//! Compares vectors. The index gives bounds for distances, and the exact vectors come from the store.
+//! Vector similarity search. The vector index provides bounds on each distance, and exact vectors
+//! are read from the store when the bounds are not enough.
 
 use std::collections::BinaryHeap;
 
@@ -13,10 +14,12 @@ use roaring::RoaringBitmap;
 use super::Reader;
 use crate::error::Result;
 
-/// From so many vectors on, a graph trusts the likely bounds of distances, and not only the certain ones.
+/// Number of vectors from which a graph search uses narrower, probabilistic distance bounds instead
+/// of the guaranteed ones.
 const APPROXIMATE_FROM: usize = 10_000;
 
-/// The `count` nearest documents, with their distances.
+/// Returns the `count` documents in `among` that are nearest to the query vector, with their
+/// distances.
 pub(super) fn nearest(
     reader: Reader<'_>,
     to: &Similarity,
@@ -28,7 +31,7 @@ pub(super) fn nearest(
         narrow(&mut candidates, to.vector.len());
     }
     let mut best = BinaryHeap::<([u8; 8], u64, u32)>::new();
-    // These are read in any case.
+    // The first `count` candidates always have to be read, so they can be prefetched.
     let first: Vec<u32> = candidates.iter().take(count).map(|it| it.document).collect();
     let name = [&*reader.index.schema().fields[to.field].selector.text];
     for (place, Candidate { document, at_least, .. }) in candidates.into_iter().enumerate() {
@@ -48,7 +51,7 @@ pub(super) fn nearest(
     Ok(best.into_iter().map(|(distance, _, document)| (document, unpack_score(distance))).collect())
 }
 
-/// The documents within the radius.
+/// Returns the documents in `among` that are within the radius of the query vector.
 pub(super) fn within(
     reader: Reader<'_>,
     to: &Similarity,
@@ -88,8 +91,9 @@ fn is_approximate(reader: Reader<'_>, to: &Similarity) -> bool {
         && reader.index.vectors_of(to.field).is_some_and(|it| it.len() >= APPROXIMATE_FROM)
 }
 
-/// The certain bounds assume that all errors of rounding point the same way. Their sum is likely
-/// smaller by the root of their number, so far fewer exact vectors must be read.
+/// Tightens the candidates' lower bounds, so that far fewer exact vectors must be read. The
+/// guaranteed bounds assume that all rounding errors point the same way, but their sum is typically
+/// smaller by the square root of the dimension count.
 fn narrow(candidates: &mut [Candidate], dimensions: usize) {
     let factor = (1.5 / (dimensions as f32).sqrt()).min(1.0);
     for candidate in candidates.iter_mut() {
@@ -105,7 +109,8 @@ fn read_distance(reader: Reader<'_>, to: &Similarity, document: u32) -> Result<O
     Ok(opened.and_then(|opened| distance(reader.index.schema(), to, &opened)))
 }
 
-/// The distance of the nearest vector of a document, if it has one.
+/// Returns the exact distance from the query to the document's nearest vector, or `None` if it has
+/// no vectors.
 pub(super) fn distance(schema: &Schema, to: &Similarity, opened: &Opened<'_>) -> Option<f64> {
     let field = &schema.fields[to.field];
     let FieldKind::Vector(kind) = &field.kind else { return None };

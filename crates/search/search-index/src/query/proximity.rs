@@ -1,4 +1,5 @@
-//! Checks phrases and `SLOP`: whether a document has its words close enough to each other.
+//! Evaluates phrases and `SLOP` by checking whether the query's words occur close enough together
+//! in a document.
 
 use aryavarth_postings::Positions;
 use aryavarth_query::query::Proximity;
@@ -9,11 +10,13 @@ use super::{ITEMS_OF_UNIT, Reader};
 use crate::columns::{ENTRIES, Entry};
 use crate::error::Result;
 
-/// Documents with about so many words are checked together. That bounds the memory for positions.
+/// Approximate number of words in the documents that are checked in one batch, which bounds the
+/// memory used for positions.
 const WORDS_AT_ONCE: usize = 1 << 20;
 
 impl Reader<'_> {
-    /// Those of `documents` that have a word of each part, close enough to the others.
+    /// Returns the subset of `documents` in which the words of `parts` satisfy the proximity
+    /// constraint.
     pub(super) fn keep_close(
         self,
         documents: RoaringBitmap,
@@ -38,7 +41,8 @@ impl Reader<'_> {
                 let found = sequence.iter().map(|part| self.positions(part, documents));
                 let found = found.collect::<Result<Vec<_>>>()?;
                 let mut lists = Vec::new();
-                // The positions at which a phrase can begin, modulo 64. Most documents have none.
+                // Compute a bitmask of the positions, modulo 64, at which the phrase could start.
+                // This quickly rules out most documents.
                 let mut starts = vec![u64::MAX; documents.len()];
                 for (distance, part) in (0..).zip(&found).filter(|_| proximity == Proximity::PHRASE)
                 {
@@ -60,7 +64,8 @@ impl Reader<'_> {
         Ok(close)
     }
 
-    /// Each of `documents` has one of the words.
+    /// Reads the positions of the alternative words in `part`. Every document must contain at least
+    /// one of them.
     fn positions(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Positions> {
         let mut found = Positions::default();
         for words in part {
@@ -75,7 +80,8 @@ impl Reader<'_> {
     }
 }
 
-/// The [words](words_of) of a part. For a phrase or another intersection, those of each of its parts.
+/// Flattens a subquery into a sequence of [word alternatives](words_of), with one element per
+/// operand of a phrase or other intersection.
 fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m Words<'r>>> {
     match &part.scoring {
         Scoring::And(parts) => parts.iter().flat_map(sequence_of).collect(),
@@ -84,7 +90,8 @@ fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m Words<'r>>> {
     }
 }
 
-/// The words of which a part needs one. `None` unless it is a word, or a union of words.
+/// Returns the alternative words that satisfy a subquery, or `None` unless it is a word or a union
+/// of words.
 fn words_of<'m, 'r>(part: &'m Matches<'r>) -> Option<Vec<&'m Words<'r>>> {
     match &part.scoring {
         Scoring::Words(words) => Some(vec![words]),

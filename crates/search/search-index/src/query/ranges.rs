@@ -1,5 +1,5 @@
-//! Finds documents by a range of numbers, or by a circle. A narrow range reads its terms; a wide one
-//! checks the column of each candidate.
+//! Evaluates numeric range and geographic radius conditions. A narrow range is looked up in the
+//! term dictionary, while a wide one checks each candidate's column value.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -14,9 +14,10 @@ use crate::columns::{self, numbers};
 use crate::error::Result;
 use crate::terms::{Space, TermKind, integer_of, ordered};
 
-/// A little less than the length of a degree of latitude.
+/// The length of one degree of latitude in meters, rounded down.
 const METERS_IN_A_DEGREE: f64 = 111_000.0;
-/// Reading a term takes as long as checking the values of so many documents.
+/// The cost of reading one term, expressed as the number of column values that can be checked in
+/// the same time.
 const VALUES_OF_TERM: usize = 32;
 
 impl Reader<'_> {
@@ -62,7 +63,8 @@ impl Reader<'_> {
         })
     }
 
-    /// The documents whose values `accepts` accepts. Each of them has a term in `range`.
+    /// Returns the documents in `among` whose column value satisfies `accepts`. Every such document
+    /// must have a term in `range`.
     fn filter(
         self,
         field: FieldNumber,
@@ -93,7 +95,8 @@ impl Reader<'_> {
         Ok(accepted)
     }
 
-    /// The documents with a term in the range. `None` if checking so many `candidates` is faster.
+    /// Returns the documents that have a term in `range`, or `None` if it is faster to check the
+    /// given number of `candidates` directly.
     fn by_terms(
         self,
         layer: Layer<'_>,

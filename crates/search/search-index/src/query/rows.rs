@@ -22,33 +22,35 @@ use crate::columns::{self, ENTRIES, Entry};
 use crate::error::Result;
 use crate::index::Index;
 
-/// A document that matches.
+/// A document that matches the query.
 #[derive(Clone, Copy)]
 struct Hit<'r> {
     document: u32,
     order: u64,
     score: f64,
-    /// Its value in the column that was asked for.
+    /// The document's raw value in the requested sort column.
     value: &'r [u8],
 }
 
-/// One request in one index.
+/// The state of one request while it executes against an index.
 struct Run<'r> {
     reader: Reader<'r>,
     request: &'r Request,
     matches: Matches<'r>,
     scores: Scores<'r>,
-    /// Empty unless the query has `KNN`.
+    /// The distance of each nearest neighbor. Empty unless the query has a `KNN` clause.
     distances: BTreeMap<u32, f64>,
 }
 
 impl Index {
-    /// Runs a request that was parsed with the schema of this index.
+    /// Executes a request that was parsed with this index's schema.
     ///
     /// # Errors
-    /// Those of `host`, and of the expressions of an aggregation. If a file is corrupt.
+    /// Fails if `host` aborts the search, an aggregation expression cannot be evaluated, or a
+    /// segment file is corrupt.
     pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
-        // A script can repeat a search that is too short for any other check.
+        // Always check once, because a script can loop over searches that are too short to reach
+        // any other check.
         host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let mut among = Cow::Borrowed(self.indexed());
@@ -61,7 +63,7 @@ impl Index {
             among = Cow::Owned(named & self.indexed());
         }
         let mut matches = reader.select(&request.query.filter, &among)?;
-        // Last, because it visits each document.
+        // Filter by slot last, because doing so visits every document.
         matches.documents = self.restrict(matches.documents, part)?;
         let mut distances = BTreeMap::new();
         if let Some(it) = &request.query.nearest {
@@ -78,11 +80,12 @@ impl Index {
     }
 }
 
-/// Number of documents that are fetched from the disk at the same time.
+/// Number of documents that are prefetched from disk concurrently.
 const FETCHED: usize = 32;
 
 impl<'r> Reader<'r> {
-    /// Called before each of many documents is opened, with its place in `all`.
+    /// Prefetches the next batch of documents when one is due. Call it before reading each
+    /// document, passing its index in `all` as `place`.
     pub fn fetch_ahead(self, all: &[u32], place: usize, wanted: Option<Wanted<'_>>) -> Result<()> {
         if let Some(wanted) = wanted.filter(|_| place.is_multiple_of(FETCHED) && place < all.len())
         {
@@ -93,7 +96,8 @@ impl<'r> Reader<'r> {
         Ok(())
     }
 
-    /// `None` only while all keys are being removed.
+    /// Reads the content of a document from the store. Returns `None` only if all keys are being
+    /// deleted concurrently.
     pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened<'r>>> {
         let host = self.host;
         host.check()?;
@@ -103,7 +107,8 @@ impl<'r> Reader<'r> {
 }
 
 impl<'r> Run<'r> {
-    /// Shows all documents that match, with their values in a column.
+    /// Calls `show` for every matching document, optionally with its score and its value in
+    /// `column`.
     #[inline]
     fn each_hit(
         &self,
@@ -146,7 +151,8 @@ impl<'r> Run<'r> {
     fn list(&self, listing: &Listing) -> Result<Vec<Row>> {
         let window = match self.reader.part {
             Part::Whole => listing.window.clone(),
-            // Which of them are among the nearest of all shards is not known yet.
+            // Return all local neighbors, because only the merge can tell which are the nearest
+            // across all shards.
             Part::Slots(_) if self.request.query.nearest.is_some() => 0..usize::MAX,
             Part::Slots(_) => 0..listing.window.end,
         };
@@ -218,7 +224,8 @@ impl<'r> Run<'r> {
         Ok(pipeline.finish(self.matches.documents.len())?)
     }
 
-    /// Passes on the `most` nearest documents, or the oldest ones.
+    /// Pushes up to `most` matching documents into the pipeline, nearest first for a `KNN` query
+    /// and oldest first otherwise.
     fn push_rows(&self, most: usize, pipeline: &mut Pipeline<'_>) -> Result<()> {
         type Ranked = (u32, u64, f64);
         let host = self.reader.host;
@@ -273,7 +280,8 @@ impl<'r> Run<'r> {
         Ok(key)
     }
 
-    /// What a row needs of its key, if anything. `names` are the fields of a hash that the request names.
+    /// Returns which fields must be read from the store to build a row, if any. `names` are the
+    /// hash fields that the request refers to.
     fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<Wanted<'n>> {
         match self.request.shows_all_fields {
             true => Some(Wanted::All),
@@ -291,7 +299,7 @@ impl<'r> Run<'r> {
         let mut fields = Vec::new();
         for (name, origin) in outputs {
             let value = self.value(document, &rank, origin, opened.as_ref())?;
-            // A request can name a long field many times.
+            // Charge for every copy, because a request can return the same long field many times.
             let bytes = name.len() + value.as_ref().map_or(0, Value::memory);
             self.reader.host.spend(1 + bytes / BYTES_OF_UNIT)?;
             fields.extend(value.map(|value| (name.clone(), value)));

@@ -1,4 +1,4 @@
-//! How well a document matches the words of a query.
+//! Computes relevance scores, which measure how well a document matches the words of a query.
 
 use aryavarth_postings::Column;
 use aryavarth_query::request::Scorer;
@@ -8,8 +8,8 @@ use super::{ITEMS_OF_UNIT, Reader};
 use crate::columns::Entry;
 use crate::error::Result;
 
-/// The constants of BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework", 2009). Redis has
-/// the first in 32 bits.
+/// The `k1` parameter of BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework",
+/// 2009), rounded to 32 bits as in Redis.
 const K1: f64 = 1.2_f32 as f64;
 const B: f64 = 0.75;
 
@@ -33,7 +33,8 @@ impl<'r> Scores<'r> {
         }
     }
 
-    /// The scores of a batch of documents that match. `entries` is the column of their layer.
+    /// Returns the scores for a batch of matching documents. `entries` is the metadata column of
+    /// their layer.
     pub fn of(
         &self,
         matches: &Matches<'_>,
@@ -66,7 +67,8 @@ impl<'r> Scores<'r> {
         self.reader.host.spend(1 + documents.len() / ITEMS_OF_UNIT)?;
         let (parts, weight) = match &matches.scoring {
             Scoring::Nothing => return Ok(vec![0.0; documents.len()]),
-            // Not by the length of the document, so that filters keep the order of the writes.
+            // Do not normalize by document length, so that the results of pure filters stay in
+            // write order.
             Scoring::Constant => return Ok(vec![1.0; documents.len()]),
             Scoring::Words(words) => return self.of_words(words, documents, entries),
             Scoring::And(parts) | Scoring::Or(parts) => (&parts[..], 1.0),
@@ -113,7 +115,8 @@ impl<'r> Scores<'r> {
         Ok(scores)
     }
 
-    /// The inverse document frequency of a word that so many documents have.
+    /// Returns the inverse document frequency of a word that occurs in the given number of
+    /// documents.
     fn rarity(&self, documents: f64) -> f64 {
         match self.scorer {
             Scorer::Bm25 | Scorer::Bm25Tanh => {
@@ -124,7 +127,7 @@ impl<'r> Scores<'r> {
         }
     }
 
-    /// What a frequency counts for.
+    /// Returns the term frequency component of the score, which BM25 saturates and normalizes.
     #[inline]
     fn saturated(&self, frequency: f64, entry: &Entry) -> f64 {
         match self.scorer {

@@ -11,7 +11,7 @@ use super::{ITEMS_OF_UNIT, Reader, nearest};
 use crate::error::Result;
 use crate::terms::{Space, TermKind};
 
-/// The documents that match a part of a query, and what it adds to their scores.
+/// The documents that match a subquery, and how that subquery contributes to their scores.
 pub(super) struct Matches<'r> {
     pub documents: RoaringBitmap,
     pub scoring: Scoring<'r>,
@@ -19,7 +19,7 @@ pub(super) struct Matches<'r> {
 
 pub(super) enum Scoring<'r> {
     Nothing,
-    /// A condition without words.
+    /// A non-text condition, such as a tag or a range, which gives every match the same score.
     Constant,
     Words(Words<'r>),
     And(Vec<Matches<'r>>),
@@ -28,16 +28,16 @@ pub(super) enum Scoring<'r> {
     Weighted(f64, Box<Matches<'r>>),
 }
 
-/// The terms that a word of the query stands for.
+/// The index terms that one word of the query expands to.
 pub(super) struct Words<'r> {
-    /// For each layer, with the weights of their fields.
+    /// The postings of the terms in each layer, together with the weight of each term's field.
     pub terms: Vec<Vec<(Postings<'r>, f64)>>,
-    /// Number of documents in the whole index that have one.
+    /// The number of documents in the whole index that contain at least one of the terms.
     pub documents: u64,
 }
 
 impl<'r> Reader<'r> {
-    /// The terms of a word that a batch of documents may have.
+    /// Returns the terms of `words` that may occur in a batch of documents from one layer.
     pub fn terms_in<'w>(
         self,
         words: &'w Words<'r>,
@@ -49,7 +49,7 @@ impl<'r> Reader<'r> {
         Ok(terms.iter().filter(|(postings, _)| postings.may_have(documents)))
     }
 
-    /// Those of the documents `among` that match.
+    /// Returns the documents in `among` that match `node`.
     pub fn select(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
         let constant = |documents| Matches { documents, scoring: Scoring::Constant };
         let matches = match node {
@@ -59,7 +59,8 @@ impl<'r> Reader<'r> {
                 let parts: Vec<_> =
                     nodes.iter().map(|it| self.select(it, among)).collect::<Result<_>>()?;
                 let documents = parts.iter().map(|part| &part.documents).union();
-                // A long list of tags would make each score costly.
+                // Give a union of constant-score conditions one constant score, because a long list
+                // of tags would otherwise make scoring expensive.
                 match parts.iter().all(|part| matches!(part.scoring, Scoring::Constant)) {
                     true => constant(documents),
                     false => Matches { documents, scoring: Scoring::Or(parts) },

@@ -1,7 +1,7 @@
-//! The adjacency lists, and the number of edges that lead to each node.
+//! The graph's adjacency lists, and the number of incoming edges of each node.
 //!
-//! `diskann` writes through shared references, hence the atomics. Only one thread writes, and no
-//! search runs meanwhile.
+//! The values are atomics only because `diskann` writes through shared references. There is a
+//! single writer, and no search runs concurrently with it.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,15 +9,16 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::rows::Rows;
 
-/// With fewer incoming edges, a node or a pair of nodes is easily cut off.
+/// Desired minimum number of incoming edges per node. With fewer, a node or a pair of nodes easily
+/// becomes unreachable.
 pub(super) const MIN_INCOMING: u32 = 3;
 
 pub(super) struct Edges {
-    /// The length of the list, and then room for `max_degree` targets.
+    /// One row per node, holding its number of edges followed by space for `max_degree` targets.
     lists: Rows<AtomicU32>,
     incoming: Rows<AtomicU32>,
     pub max_degree: usize,
-    /// Nodes whose count of incoming edges has changed and is below the minimum.
+    /// Nodes whose number of incoming edges has changed and is now below `MIN_INCOMING`.
     weak: Mutex<Vec<u32>>,
 }
 

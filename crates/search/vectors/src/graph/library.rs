@@ -1,4 +1,5 @@
-//! The traits through which `diskann` uses a [`Store`]. A node's number stands for its vector.
+//! Implements the traits through which `diskann` accesses a [`Store`]. Vectors are passed to it as
+//! node numbers.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -19,7 +20,8 @@ use diskann_vector::DistanceFunction;
 use super::store::Store;
 use crate::code::Query;
 
-/// Runs a future of the library. It never waits: it pauses only so that it can be cancelled.
+/// Polls a `diskann` future to completion, or returns `None` if it is cancelled. The future never
+/// waits for anything, and yields only to allow cancellation.
 pub(super) fn run<T>(
     future: impl Future<Output = T>,
     is_cancelled: &dyn Fn() -> bool,
@@ -34,7 +36,8 @@ pub(super) fn run<T>(
     }
 }
 
-/// Runs a change of the graph. The library only passes on errors of this file, which has none.
+/// Runs a `diskann` operation that modifies the graph. It cannot fail, because `diskann` only
+/// propagates errors from the infallible accessors in this file.
 pub(super) fn change<T>(future: impl Future<Output = ANNResult<T>>) {
     let outcome = run(future, &|| false);
     debug_assert!(matches!(outcome, Some(Ok(_))));
@@ -64,7 +67,7 @@ impl DataProvider for Store {
     }
 }
 
-/// The code is stored before the library is called.
+/// Setting an element does nothing, because the vector's code is stored before `diskann` is called.
 impl SetElement<u32> for Store {
     type SetError = ANNError;
 
@@ -73,7 +76,8 @@ impl SetElement<u32> for Store {
     }
 }
 
-/// The state is changed before the library is called.
+/// Deleting an element does nothing, because the node's state is updated before `diskann` is
+/// called.
 impl Delete for Store {
     async fn delete(&self, _: &DefaultContext, _: &u32) -> ANNResult<()> {
         Ok(())
@@ -100,7 +104,7 @@ impl Delete for Store {
     }
 }
 
-/// What a search looks for: a node that is being linked, or a client's vector.
+/// The target of a graph search: either a node that is being linked, or a client's query vector.
 pub(super) trait Target: Copy + Send + Sync {
     fn distance(self, store: &Store, node: u32) -> f32;
 }
@@ -108,7 +112,8 @@ pub(super) trait Target: Copy + Send + Sync {
 impl Target for u32 {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
-        // The code comes from memory, unlike those that pruning compares again and again.
+        // Charge extra for a cache miss. This code is loaded from main memory, unlike the ones that
+        // pruning compares repeatedly.
         store.spend(1);
         store.separation(self, node)
     }
@@ -159,7 +164,8 @@ impl<T: Target> SearchAccessor for Walk<'_, T> {
         Ok(())
     }
 
-    /// The library lengthens its list by this number. Entries are ordinary nodes here.
+    /// Returns 0, because `diskann` extends its candidate list by this number and entry points are
+    /// ordinary nodes in this graph.
     async fn num_starting_points(&self) -> ANNResult<usize> {
         Ok(0)
     }
@@ -190,7 +196,7 @@ impl<T: Target> SearchAccessor for Walk<'_, T> {
     }
 }
 
-/// Access for pruning and repair.
+/// Gives `diskann` access to the edges and distances for pruning and repairing the graph.
 #[derive(Clone, Copy)]
 pub(super) struct Editor<'a>(pub &'a Store);
 

@@ -1,6 +1,10 @@
-//! A Vamana graph over the codes. `diskann` searches, links, prunes and repairs it.
+//! A Vamana proximity graph over the quantized vectors. The `diskann` crate provides the algorithms
+//! for searching, linking, pruning and repairing it.
 //!
-//! This file has the life of a node: see [`State`]. Adding and removing only note work.
+//! This file manages the lifecycle of a node, which [`State`] describes. Changing edges is slow, so
+//! adding or removing a vector only queues background work. A new node starts unlinked, and
+//! searches scan it directly until it has edges. A removed node remains traversable until the graph
+//! has been repaired around it, and its slot is reused only when no edge points to it.
 
 mod edges;
 mod library;
@@ -22,29 +26,33 @@ use work::Sweep;
 pub(crate) struct Graph {
     library: DiskANNIndex<Store>,
     options: GraphOptions,
-    /// The linked and the removed nodes.
+    /// The nodes that searches can traverse: linked nodes, and removed nodes that still have their
+    /// edges.
     passable: RoaringBitmap,
     unlinked: RoaringBitmap,
     removed: RoaringBitmap,
-    /// The detached nodes that wait for the next sweep.
+    /// The detached nodes that are waiting to be freed by the next sweep.
     detached: RoaringBitmap,
-    /// Linked nodes without an incoming edge. Each search scans them.
+    /// Linked nodes that have no incoming edge, and that every search must therefore scan directly.
     orphans: RoaringBitmap,
     sweep: Option<Sweep>,
-    /// Until loading ends: the fingerprints and nodes of the saved graph, sorted.
+    /// The sorted `(fingerprint, node)` pairs of the saved graph. `None` once loading has finished.
     claims: Option<Vec<(u64, u32)>>,
     changes: u64,
-    /// Counts calls of `work`, which take turns in the kind of work that comes first.
+    /// Rotates with each call to `work`, so that every kind of maintenance gets a turn to run
+    /// first.
     turn: usize,
 }
 
 impl Graph {
     pub fn new(coder: Coder, options: GraphOptions) -> Graph {
-        // HNSW allows 2 * M edges. Here a list grows to a little more, and is pruned to less.
+        // HNSW allows 2 * M edges. Here an adjacency list may grow slightly beyond that, and is
+        // then pruned to below it.
         let m = options.m.clamp(8, 64);
         let pruned_degree = 2 * m - m / 2;
         let max_degree = 2 * m + m / 4;
-        // A longer list costs time in proportion, and adds little recall.
+        // Keep the candidate list short, because build time grows in proportion to it while recall
+        // barely improves.
         let list = (options.ef_construction / 3).clamp(max_degree.max(32), 400);
         let kind = PruneKind::TriangleInequality;
         let config = Builder::new(pruned_degree, MaxDegree::new(max_degree), list, kind)
@@ -81,7 +89,7 @@ impl Graph {
         self.changes
     }
 
-    /// The bytes besides those of the nodes.
+    /// Returns the memory used by the graph structure in bytes, excluding the nodes' codes.
     pub fn memory(&self) -> usize {
         let store = self.store();
         let claims = self.claims.as_deref().map_or(0, size_of_val);
@@ -89,7 +97,8 @@ impl Graph {
         store.edges.memory() + store.states.memory() + claims + bitmaps
     }
 
-    /// The node for a new vector: its saved node if it has one. The caller stores the code.
+    /// Returns the node for a new vector, reusing the saved node with the same fingerprint if there
+    /// is one. The caller must store the code.
     pub fn add(&mut self, fingerprint: u64) -> u32 {
         if let Some(node) = self.saved_node(fingerprint) {
             self.store_mut().states[node] = State::Linked;
@@ -122,7 +131,7 @@ impl Graph {
 
 #[cfg(test)]
 impl Graph {
-    /// Checks that the states, the sets and the counts of edges agree.
+    /// Asserts that the node states, bitmaps and incoming edge counts are consistent.
     pub fn check(&self) {
         let store = self.store();
         let mut incoming = vec![0; store.nodes.slots() as usize];
@@ -149,7 +158,7 @@ impl Graph {
         assert!(store.entries.iter().all(|&node| store.is_passable(node)));
     }
 
-    /// The number of linked nodes to which no path leads from the first entry.
+    /// Returns the number of linked nodes that cannot be reached from the first entry point.
     pub fn unreachable(&self) -> u64 {
         let mut unseen = self.passable.clone();
         let mut stack = self.store().entries[..1].to_vec();

@@ -1,8 +1,8 @@
-//! Saves the edges, and gives them back to the same vectors after a restart.
+//! Saves the graph's edges, and reattaches them to the same vectors after a restart.
 //!
-//! The format is little-endian: the count of nodes (4 bytes); for each node its fingerprint (8),
-//! the count of its edges (1) and their targets (4 each); a checksum (8). The seed of the checksum
-//! covers the version and the shape.
+//! The format is little-endian. It starts with the node count (4 bytes). Each node then has its
+//! fingerprint (8 bytes), its edge count (1 byte) and its edge targets (4 bytes each). An 8-byte
+//! checksum comes last, and its seed covers the format version and the index configuration.
 
 use std::io::{self, Write};
 
@@ -26,7 +26,7 @@ impl Graph {
     pub fn save(&self, output: &mut dyn Write) -> io::Result<()> {
         let store = self.store();
         let mut count = 0u32;
-        // The saved nodes are numbered without gaps.
+        // Renumber the nodes that are saved, so that their numbers are contiguous.
         let numbers: Vec<Option<u32>> = (0..store.nodes.slots())
             .map(|node| {
                 (store.is_passable(node) || store.states[node] == State::Unclaimed).then(|| {
@@ -52,7 +52,8 @@ impl Graph {
         output.write_all(&checksum.digest().to_le_bytes())
     }
 
-    /// Fills a new graph with unclaimed nodes. After `None`, the graph must be dropped.
+    /// Loads saved nodes into an empty graph, where they wait to be claimed by their vectors.
+    /// Returns `None` if the data is invalid, in which case the graph must be discarded.
     pub fn load(&mut self, saved: &[u8]) -> Option<()> {
         let (mut bytes, checksum) = saved.split_last_chunk()?;
         if *checksum != self.checksum(bytes) {
@@ -113,7 +114,8 @@ impl Graph {
         self.choose_entries();
     }
 
-    /// With most nodes gone, linking the others again is as cheap as a repair, and better.
+    /// Discards all saved edges. When most saved nodes are gone, relinking the rest costs no more
+    /// than a repair and gives a better graph.
     fn forget_edges(&mut self, saved: std::ops::Range<u32>) {
         let store = &mut self.library.data_provider;
         store.edges = super::edges::Edges::new(store.edges.max_degree);

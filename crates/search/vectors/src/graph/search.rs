@@ -1,4 +1,5 @@
-//! Chooses between the graph and a scan, and widens a graph search until its result is credible.
+//! Chooses between a graph search and a full scan, and widens a graph search until its result is
+//! reliable.
 
 use diskann::graph::glue::CopyIds;
 use diskann::graph::search::Knn;
@@ -10,13 +11,16 @@ use super::library::{Strategy, run};
 use crate::VectorError;
 use crate::shortlist::{Goal, Shortlist};
 
-/// By default, the list has this many nodes more than twice the wanted ones.
+/// By default, the candidate list holds twice the requested number of neighbors plus this margin.
 const DEFAULT_MARGIN: f64 = 44.0;
-/// The degree for which that margin was measured. Fewer edges need a longer list.
+/// The maximum node degree for which `DEFAULT_MARGIN` was tuned. A graph with fewer edges needs a
+/// longer candidate list.
 const USUAL_DEGREE: f64 = 36.0;
-/// The library keeps its list in a sorted array, which is slow beyond this length.
+/// Maximum length of the candidate list. `diskann` keeps it in a sorted array, which becomes slow
+/// beyond this size.
 const MAX_LIST: usize = 8192;
-/// The graph is not used while more than one of this many nodes is a hole.
+/// Searches fall back on a scan while more than 1/n of the nodes are holes, which are saved nodes
+/// whose vector no longer exists.
 const HOLE_RATIO: u64 = 20;
 
 impl Graph {
@@ -27,7 +31,8 @@ impl Graph {
         shortlist.consider(self.orphans.iter().chain(&self.unlinked))
     }
 
-    /// The nearest nodes, accepted or not. `None` if a scan is cheaper or necessary.
+    /// Searches the graph for the nearest nodes, including those that the filter rejects. Returns
+    /// `None` if a scan is cheaper or necessary.
     fn explore(
         &self,
         shortlist: &Shortlist<'_>,
@@ -43,7 +48,8 @@ impl Graph {
         let selectivity =
             probe.among.map_or(1.0, |among| (among.len() as f64 / documents).min(1.0));
         let accepted = linked as f64 * selectivity;
-        // The list also holds nodes that are removed, or that the filter refuses.
+        // Scale up the candidate list, because removed and filtered-out nodes take up space in it
+        // too.
         let dilution = passable as f64 / accepted.max(1.0);
         let wanted = match shortlist.goal {
             Goal::Nearest(k) => k,
@@ -55,7 +61,8 @@ impl Graph {
             Some(effort) => effort.max(wanted) as f64 * dilution,
             None => margin + 2.0 * wanted as f64 * dilution,
         } as usize;
-        // Each place in the list costs about as much as a scan of one node's neighbours.
+        // Stop widening once a scan would be cheaper. Each list entry costs about as much as
+        // scanning one node's neighbors.
         let longest = MAX_LIST.min(accepted as usize / degree);
         while length <= longest {
             let Ok(knn) = Knn::new(length, None) else { break };
@@ -71,7 +78,8 @@ impl Graph {
             let is_enough = match shortlist.goal {
                 Goal::Nearest(k) => self.has_nearest(shortlist, &found, k),
                 Goal::Within { radius, epsilon } => {
-                    // The far half of the list must be outside, or the near half has gaps.
+                    // The farther half of the list must be outside the radius, or the search may
+                    // have missed nodes inside it.
                     let middle = self.nodes().code(*found[length / 2].id());
                     query.coarse_bounds(middle).at_least > radius + radius.abs() * epsilon
                 }
@@ -91,11 +99,12 @@ impl Graph {
         });
         let Some((place, kth)) = firsts.nth(k - 1) else { return false };
         if 2 * place >= found.len() {
-            // The far half of a list has gaps. Only a client that chose the effort accepts that.
+            // The farther half of the list tends to miss nodes, which is acceptable only if the
+            // client set `EF_RUNTIME` explicitly.
             return shortlist.probe.effort.is_some();
         }
-        // Equal vectors can fill the list, and so can vectors that differ less than the usual error
-        // of their codes. Then the search has stopped too early.
+        // Detect a search that stopped too early because its list filled up with vectors that are
+        // identical, or that differ by less than the typical quantization error.
         let bounds = shortlist.query.coarse_bounds(self.nodes().code(*kth.id()));
         let dimensions = self.nodes().coder.dimensions as f32;
         let error = (bounds.at_most - bounds.at_least) / dimensions.sqrt();

@@ -1,4 +1,4 @@
-//! Everything that `diskann` reads and writes.
+//! The nodes, edges and node states that `diskann` operates on.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,14 +12,14 @@ use crate::rows::Rows;
 pub(super) enum State {
     #[default]
     Free,
-    /// Has a document, but no edges yet.
+    /// The node belongs to a document, but has no edges yet.
     Unlinked,
     Linked,
-    /// Has lost its document. Searches still pass through it.
+    /// The node's vector was deleted, but searches still traverse its edges.
     Removed,
-    /// Has lost its outgoing edges too. Some edges can still lead to it.
+    /// The node's vector and outgoing edges were deleted, but some edges may still point to it.
     Detached,
-    /// Has the edges of a saved graph, but no code.
+    /// The node has edges from a saved graph, but its vector has not been loaded.
     Unclaimed,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Store {
     pub states: Rows<State>,
     /// The nodes at which each search starts.
     pub entries: Vec<u32>,
-    /// The cost of the current piece of work, in comparisons.
+    /// The cost of the current maintenance step so far, measured in vector comparisons.
     spent: AtomicUsize,
 }
 
@@ -66,8 +66,8 @@ impl Store {
     pub fn separation(&self, a: u32, b: u32) -> f32 {
         self.spend(1);
         let separation = self.nodes.coder.separation(self.nodes.code(a), self.nodes.code(b));
-        // Pruning keeps only one of several equal codes, which would cut off the others.
-        // So they count as points on a very short line.
+        // Treat identical codes as points on a very short line. Otherwise pruning would keep only
+        // one of them and disconnect the rest.
         separation.unwrap_or_else(|| (a.abs_diff(b) as f32).powi(2) * f32::MIN_POSITIVE)
     }
 

@@ -1,4 +1,5 @@
-//! Background work: linking, repair around removed nodes, and the sweep that frees them.
+//! Background graph maintenance: linking new nodes, repairing the graph around removed nodes, and
+//! the sweep that frees them.
 
 use diskann::graph::InplaceDeleteMethod;
 use diskann::provider::DefaultContext;
@@ -9,23 +10,28 @@ use super::edges::MIN_INCOMING;
 use super::library::{Strategy, change};
 use super::store::State;
 
-/// Searches start at this many nodes, spread over all. None of them is special.
+/// Number of entry points at which searches start. They are ordinary nodes, sampled evenly from the
+/// whole graph.
 const ENTRIES: u64 = 64;
 /// The number of edges that replace each edge of a removed node.
 const REPLACEMENTS: usize = 2;
-/// A sweep reads all edges, so it waits until one of this many nodes is detached.
+/// A sweep starts only when more than 1/n of the nodes are detached, because it has to read every
+/// edge.
 const SWEEP_RATIO: u64 = 64;
-/// A graph is crowded from one dead node per `DEAD_RATIO` vectors, and at least `FEWEST_DEAD`.
+/// A graph counts as crowded once it has one dead node per this many live vectors, and at least
+/// `FEWEST_DEAD` in total.
 const DEAD_RATIO: usize = 16;
 const FEWEST_DEAD: usize = 256;
-/// A node that a sweep leaves with fewer edges is linked again.
+/// A node is relinked if a sweep leaves it with fewer outgoing edges than this.
 const MIN_OUTGOING: usize = 4;
 
-/// A pass over all nodes that drops the edges to some nodes, and then frees those.
+/// An incremental pass over the graph that drops all edges to the `doomed` nodes and then frees
+/// them.
 pub(super) struct Sweep {
     doomed: RoaringBitmap,
     next: u32,
-    /// How many of the doomed nodes are unclaimed. Searches cannot pass through those.
+    /// The number of `doomed` nodes that are unclaimed leftovers of a saved graph, which searches
+    /// cannot traverse.
     pub holes: u64,
 }
 
@@ -59,7 +65,7 @@ impl Graph {
             *self = Graph { claims: None, changes: self.changes + 1, ..empty };
             return;
         }
-        // Each returns whether it found something to do.
+        // Each step function returns whether it found any work to do.
         let steps = [Graph::link_next, Graph::detach_next, Graph::sweep_next];
         self.turn = (self.turn + 1) % steps.len();
         let mut budget = self.nodes().coder.comparisons_per_millisecond();
@@ -89,7 +95,8 @@ impl Graph {
         self.detached.len() * SWEEP_RATIO > self.passable.len()
     }
 
-    /// True if the graph has only removed nodes. They need no repair, and get no new neighbours.
+    /// Returns whether every traversable node has been removed. Such nodes need no repair, and new
+    /// nodes are not linked to them.
     fn is_obsolete(&self) -> bool {
         !self.removed.is_empty() && self.removed.len() == self.passable.len()
     }
@@ -149,7 +156,8 @@ impl Graph {
             sweep.next += 1;
             self.drop_dead_edges(node);
         } else if let Some(node) = sweep.doomed.max() {
-            // Unclaimed nodes lead to each other, so some have to wait for the next sweep.
+            // Unclaimed nodes can point to each other, so some still have incoming edges and must
+            // wait for the next sweep.
             sweep.doomed.remove(node);
             store.edges.replace(node, &[]);
             if store.edges.incoming(node) == 0 {
@@ -185,7 +193,8 @@ impl Graph {
         }
     }
 
-    /// Pruning can take all incoming edges of a node. Its neighbours that have room get new ones.
+    /// Adds edges to `node` from neighbors that have spare capacity, because pruning can remove all
+    /// of a node's incoming edges.
     fn strengthen(&mut self, node: u32) {
         let store = &self.library.data_provider;
         if store.states[node] != State::Linked {
