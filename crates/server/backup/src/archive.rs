@@ -1,4 +1,7 @@
-//! Objects with checksums.
+//! Stores backup objects with checksums, on top of any storage backend.
+//!
+//! Each object ends with a magic string and a checksum. The checksum also covers the object's name,
+//! so an object stored under the wrong name is detected as corrupt.
 //!
 //! ```text
 //!  content │ "ARYABAK1" │ CRC-32C of the name and of all before it, u32, big-endian
@@ -11,23 +14,27 @@ use crate::{Attempt, Catalog, Error, Result};
 
 const MAGIC: &[u8; 8] = b"ARYABAK1";
 
-/// Named objects. After an error, a write or a removal may have happened or not, but never in part.
+/// A backend that stores named backup objects. Writes and removals are atomic: after an error, the
+/// operation may or may not have taken effect, but it is never partially applied.
 pub trait Storage: Send + Sync {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()>;
-    /// `None` if there is no such object.
+    /// Returns the contents of the object `name`, or `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>>;
-    /// A missing object is no error.
+    /// Removes the object `name`. Removing an object that does not exist succeeds.
     fn remove(&self, name: &str) -> Result<()>;
-    /// The names of all objects in a folder and below it; `""` for all.
+    /// Returns the names of all objects in `folder` and its subfolders. An empty `folder` lists
+    /// every object.
     fn list(&self, folder: &str) -> Result<Vec<String>>;
 }
 
-/// A place for backups, or the folder of one history in it.
+/// Checksummed access to the objects in a backup location, or in the folder of one backup history
+/// within it.
 pub struct Archive {
     storage: Arc<dyn Storage>,
-    /// Empty, or ends with `/`.
+    /// The prefix added to all object names. It is either empty or ends with `/`.
     pub(crate) folder: String,
-    /// Bytes after which a part or a piece takes no further entry.
+    /// Size in bytes at which a log part or a piece of a full backup is closed and the next one is
+    /// started.
     pub(crate) object_size: usize,
 }
 
@@ -62,7 +69,7 @@ impl Archive {
         Ok(Catalog::of(&self.list(&format!("shard-{shard}"))?))
     }
 
-    /// Writes an object with its checksum.
+    /// Appends the magic string and checksum to `bytes`, and writes them as the object `name`.
     pub fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<()> {
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&checksum(name, &bytes));
@@ -83,7 +90,8 @@ impl Archive {
         self.storage.remove(&self.path(name))
     }
 
-    /// Reads all objects of the complete full backups and of the logs. Returns those that are corrupt.
+    /// Reads every object of the complete full backups and the logs, and returns an error value for
+    /// each corrupt one.
     pub fn verify(&self, catalog: &Catalog) -> Result<Vec<Error>> {
         let parts = catalog.logs.values().flatten().filter(|part| !part.is_empty());
         let fulls = catalog.fulls.iter().flat_map(|full| {
@@ -95,7 +103,8 @@ impl Archive {
         for name in fulls.chain(parts.map(|part| part.name())).chain(others) {
             match self.get(&name) {
                 Err(error @ Error::Corrupt(_)) => found.push(error),
-                // The server has removed it since the listing.
+                // A missing object is not corruption: the server may have removed it since the
+                // catalog was listed.
                 Err(Error::Missing(_)) => {}
                 read => drop(read?),
             }

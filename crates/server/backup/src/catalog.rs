@@ -1,4 +1,4 @@
-//! What an archive holds, from the names of its objects.
+//! An inventory of the full backups and logs in an archive, built from the object names alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,15 @@ use crate::{Error, Full, Part, Result, Slots, Timestamp};
 
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// The complete full backups, the oldest first.
+    /// The complete full backups, oldest first.
     pub fulls: Vec<Full>,
-    /// Full backups with a manifest that have lost a piece.
+    /// Full backups that have a manifest but are missing at least one piece.
     pub broken: Vec<Full>,
-    /// The parts of each shard, in the order of their last positions. They may overlap after a failover.
+    /// The log parts of each shard, sorted by their last position. Parts may overlap after a
+    /// failover.
     pub logs: BTreeMap<u16, Vec<Part>>,
     pub(crate) pieces: BTreeMap<Attempt, BTreeSet<u64>>,
-    /// The times at which the libraries of functions were written.
+    /// The timestamps, in Unix milliseconds, at which the function libraries were backed up.
     pub(crate) functions: BTreeSet<u64>,
     pub(crate) seal: Option<Seal>,
 }
@@ -42,7 +43,8 @@ impl Catalog {
         catalog
     }
 
-    /// The full backups without a manifest: they are being written, or were interrupted.
+    /// Returns the full backups that have no manifest, because they are still being written or were
+    /// interrupted.
     pub fn unfinished(&self) -> impl Iterator<Item = Attempt> {
         let has_manifest =
             |of: &Attempt| self.fulls.iter().chain(&self.broken).any(|it| it.attempt == *of);
@@ -53,7 +55,8 @@ impl Catalog {
         self.logs.get(&shard).map_or(&[], Vec::as_slice)
     }
 
-    /// The newest full backups up to `time` that together have each slot once, the oldest first.
+    /// Returns the newest full backups taken at or before `time` that together cover each slot
+    /// exactly once, oldest first. Fails if some slot has no such backup.
     pub(crate) fn cover(&self, time: u64) -> Result<Vec<Full>> {
         let mut chosen: Vec<Full> = Vec::new();
         let lacks = |slots: Slots, chosen: &[Full]| {
@@ -61,7 +64,8 @@ impl Catalog {
         };
         for full in self.fulls.iter().rev().filter(|full| full.time <= time) {
             if lacks(full.slots, &chosen) {
-                // A backup from before a split stands for both halves.
+                // A backup taken before a shard split covers both halves, so it replaces any newer
+                // backup of just one half.
                 chosen.retain(|newer| !full.slots.contains(newer.slots));
                 chosen.insert(0, *full);
             }
@@ -69,7 +73,8 @@ impl Catalog {
         if lacks(Slots::ALL, &chosen) { Err(Error::NoFull) } else { Ok(chosen) }
     }
 
-    /// The parts that have all changes of a shard after a position, up to `time`. There is at least one.
+    /// Returns the log parts that contain all changes of `shard` from the position `after` up to
+    /// `time`. The result is never empty. Fails if the log has a gap or ends too early.
     pub(crate) fn chain(&self, shard: u16, mut after: Position, time: u64) -> Result<Vec<Part>> {
         let log = self.log(shard);
         let mut chain = Vec::new();
@@ -83,7 +88,8 @@ impl Catalog {
             chain.push(*part);
             after = part.last;
             if part.until >= time {
-                // Changes of this time follow only if the clock has stepped back.
+                // Later parts can contain changes at or before `time` only if the clock stepped
+                // backwards. Include them in that case.
                 for part in parts.take_while(|part| part.last.time <= time) {
                     if part.after <= after && after < part.last {
                         chain.push(*part);

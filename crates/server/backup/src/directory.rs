@@ -1,4 +1,5 @@
-//! [`Storage`] in a local directory. Only the owner can access what it creates.
+//! Implements [`Storage`] on a local directory. The files and subdirectories that it creates are
+//! accessible only to their owner.
 #![allow(clippy::disallowed_methods, reason = "a backup is no part of the store")]
 
 use std::fs::{self, DirBuilder, File};
@@ -9,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use crate::{Error, Result, Storage};
 
-/// Marks the name of a file that is being written.
+/// The character that marks the name of a temporary file that is still being written.
 const UNFINISHED: char = '#';
 
-/// The directory itself is never created, as it may be a mount point whose volume is missing.
+/// Backup storage in a local directory. The directory itself is never created, because it may be a
+/// mount point whose volume is missing.
 #[derive(Clone)]
 pub struct Directory(pub PathBuf);
 
@@ -41,7 +43,7 @@ impl Directory {
             let entry = entry?;
             let name = folder.join(entry.file_name());
             match name.to_str() {
-                // Only root can read it.
+                // Skip `lost+found`, which only root can read, and names that are not valid UTF-8.
                 Some("lost+found") | None => {}
                 Some(_) if entry.path().is_dir() => self.collect(&name, names)?,
                 Some(name) if name.contains(UNFINISHED) => {}

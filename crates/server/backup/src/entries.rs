@@ -1,4 +1,5 @@
-//! The content of parts and pieces: one entry after the other. Numbers are big-endian.
+//! The encoding of log parts and full backup pieces. Each is a sequence of entries in the following
+//! format, with big-endian integers.
 //!
 //! ```text
 //!  position, two u64 │ last number of its batch u64 │ database u16 │ length u64 │ command
@@ -6,11 +7,12 @@
 
 use aryavarth_topology::Position;
 
-/// A command in the protocol of Redis. In a full backup, its position is zero.
+/// One command in a backup, encoded in the Redis protocol, with its position in the change stream.
+/// In a full backup, the position is zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub position: Position,
-    /// The number of the last change that was committed together with it.
+    /// The sequence number of the last change that was committed in the same batch as this one.
     pub batch_end: u64,
     pub database: u16,
     pub command: Vec<u8>,
@@ -25,7 +27,7 @@ impl Entry {
         bytes.extend_from_slice(&self.command);
     }
 
-    /// `None` if the bytes are malformed.
+    /// Decodes all entries of a backup object, or returns `None` if the bytes are malformed.
     pub(crate) fn decode_all(mut bytes: &[u8]) -> Option<Vec<Entry>> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {

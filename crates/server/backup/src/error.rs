@@ -1,4 +1,4 @@
-//! The errors of this crate.
+//! The errors that can occur while writing, listing or restoring backups.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use aryavarth_topology::Position;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// No text contains credentials.
+/// An error from a backup or restore operation. Its message never contains credentials.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("invalid URL of backups: {0}")]
@@ -32,10 +32,10 @@ pub enum Error {
     Ambiguous(Vec<String>),
     #[error("shard {0} does not continue its backups: its store was rolled back or copied")]
     Diverged(u16),
-    /// The server cannot read a shard, or cannot run a command.
+    /// The server failed to read a shard or to execute a command.
     #[error("{0}")]
     Server(String),
-    /// A key of the backup cannot be restored. The text names the key and the reason.
+    /// A key in the backup cannot be restored. The message names the key and the reason.
     #[error("{0}")]
     Key(String),
     #[error("no backups at this place")]
@@ -51,7 +51,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The exit code of a program that fails with this error.
+    /// Returns the exit code for a program that fails with this error.
     pub fn exit(&self) -> Exit {
         match self {
             Error::Url(_) | Error::Until(_) | Error::Ambiguous(_) => Exit::Usage,
@@ -74,7 +74,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Milliseconds since 1970, shown as in RFC 3339.
+/// A Unix timestamp in milliseconds, displayed in RFC 3339 format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp(pub u64);
 

@@ -1,4 +1,5 @@
-//! Makes a full backup of a shard when it needs one, and removes what is no longer needed.
+//! Takes a full backup of a shard when one is needed, and removes the objects that have fallen out
+//! of the retention period.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -10,23 +11,23 @@ use crate::{Archive, Catalog, Entry, Error, Full, Result, Shard, Slots};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// Time between two full backups.
+    /// The interval between full backups.
     pub every: Duration,
-    /// Each moment of this time before now stays restorable.
+    /// The retention period. Every point in time within this period before now remains restorable.
     pub keep: Duration,
 }
 
-/// The moment of a full backup.
+/// Metadata of the shard snapshot that was written to a full backup.
 pub struct Copied {
-    /// The last change in it.
+    /// The change stream position of the last change included in the snapshot.
     pub position: Position,
     pub time: u64,
     pub slots: Slots,
-    /// What a restore must know of the server.
+    /// The server settings that a restore needs in order to accept all keys.
     pub settings: String,
 }
 
-/// Writes the commands of a full backup.
+/// Buffers the commands of a full backup and writes them to the archive as numbered pieces.
 pub struct Pieces<'a> {
     pub(crate) archive: &'a Archive,
     attempt: Attempt,
@@ -40,12 +41,14 @@ impl<'a> Pieces<'a> {
         Pieces { archive, attempt, written: 0, bytes: Vec::new() }
     }
 
-    /// Begins a new attempt. The pieces so far are removed later, like those of an interrupted one.
+    /// Starts the full backup over as a new attempt. The pieces written so far are cleaned up
+    /// later, like those of an interrupted backup.
     pub fn restart(&mut self) {
         *self = Pieces::begin(self.archive, self.attempt.shard, self.attempt.began);
     }
 
-    /// Writes the last piece. The manifest is still missing.
+    /// Writes the last piece and returns the description of the full backup. The caller must still
+    /// write the manifest.
     pub(crate) fn finish(mut self, position: Position, time: u64, slots: Slots) -> Result<Full> {
         self.flush()?;
         let attempt = self.attempt;
@@ -68,8 +71,8 @@ impl<'a> Pieces<'a> {
     }
 }
 
-/// Removes old objects of a shard. Makes a full backup if the newest one is due, or if a gap or a split
-/// follows it. Returns the newest one.
+/// Removes a shard's obsolete backup objects, and takes a new full backup if one is due or if a log
+/// gap or shard split has occurred since the last one. Returns the newest full backup.
 ///
 /// The shard's log must have been [shipped](crate::Log::ship) before `catalog` was read.
 pub fn upkeep(
@@ -80,14 +83,16 @@ pub fn upkeep(
     now: u64,
 ) -> Result<Full> {
     let number = shard.number();
-    // First, as it makes room in a full bucket. A failure does not prevent the backup.
+    // Remove old objects first, because that frees space in a full bucket. If the removal fails,
+    // the backup is still taken and the error is returned afterwards.
     let removed =
         remove_old(archive, catalog, number, now.saturating_sub(schedule.keep.as_millis() as u64));
     let newest = catalog.fulls.iter().rfind(|full| full.attempt.shard == number);
     let is_good = |full: &&Full| {
         let has_gap =
             matches!(catalog.chain(number, full.position, u64::MAX), Err(Error::Gap { .. }));
-        // While a backup from before a split is in use, the other half cannot end a gap in its log.
+        // A split requires a new full backup. As long as restores depend on one from before the
+        // split, the other half of the shard cannot recover from a gap in its log.
         let was_split = catalog.log(number).last().is_some_and(|it| it.slots != full.slots);
         !has_gap && !was_split && now < full.time + schedule.every.as_millis() as u64
     };
@@ -102,7 +107,8 @@ fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
     pieces.complete(copied)
 }
 
-/// Removes the objects of a shard that no moment from `oldest` on needs.
+/// Removes the objects of a shard that are not needed to restore to the timestamp `oldest` or any
+/// later one.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
     let remove_pieces = |attempt| archive.remove_pieces(catalog, attempt);
     catalog.unfinished().filter(|attempt| attempt.shard == shard).try_for_each(remove_pieces)?;

@@ -1,36 +1,38 @@
-//! Keeps the backups of different stores apart.
+//! Isolates the backups of different stores that share one backup location.
 //!
-//! A *history* is the sequence of states of one store. Each has its own folder, so no store replaces or
-//! removes the backups of another. Two copies of a store share an id at first: [`Writer`] detects that.
+//! A *history* is the sequence of states that one store goes through. Each history is written to
+//! its own folder, so a store can never overwrite or prune another store's backups. A copy of a
+//! store initially has the same history id as the original. To detect that case, each shard records
+//! which process is writing its log in a [`Writer`].
 
 use crate::{Archive, Catalog, Error, Plan, Result, Timestamp};
 
 const FOLDER: &str = "history-";
-/// The id of backups that are in no such folder.
+/// History id given to backups that are stored outside any `history-` folder.
 const UNNAMED: &str = "unnamed";
 
-/// The backups of one store.
+/// All backups of one store: the folder that holds them, and a catalog of its contents.
 pub struct History {
     pub id: String,
     pub archive: Archive,
     pub catalog: Catalog,
 }
 
-/// The process that has written a shard's log last.
+/// Identifies the process that most recently wrote to a shard's backup log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// A number that the store keeps, and that only rises.
+    /// A monotonically increasing counter that is persisted in the store.
     pub generation: u64,
     pub process: u64,
 }
 
 impl Archive {
-    /// The folder of one history.
+    /// Returns a view of the archive that is restricted to the folder of history `id`.
     pub fn history(&self, id: &str) -> Archive {
         self.within(if id == UNNAMED { String::new() } else { format!("{FOLDER}{id}/") })
     }
 
-    /// All histories that have backups, the least recently written first.
+    /// Lists all histories that contain backups, from least to most recently written.
     pub fn histories(&self) -> Result<Vec<History>> {
         let mut names = std::collections::BTreeMap::<String, Vec<String>>::new();
         for name in self.list("")? {
@@ -52,10 +54,12 @@ impl Archive {
         Ok(all)
     }
 
-    /// The history with this id, or the only one.
+    /// Returns the history with the given id or, if `id` is `None`, the only history in the
+    /// archive.
     ///
     /// # Errors
-    /// [`Error::Ambiguous`] instead of a guess: the newest history may be that of an empty store.
+    /// Returns [`Error::Ambiguous`] if `id` does not identify exactly one history. Defaulting to
+    /// the newest would be unsafe, because it may belong to an empty store.
     pub fn select(&self, id: Option<&str>) -> Result<History> {
         let mut all = self.histories()?;
         let chosen = match id {
@@ -69,10 +73,12 @@ impl Archive {
         }
     }
 
-    /// Checks that no other process has written a shard's log with `first.generation` or a later one.
+    /// Checks that no other process has written the shard's log with generation `first.generation`
+    /// or higher.
     ///
     /// # Errors
-    /// [`Error::Diverged`] if one has: this store was rolled back, or a copy of it is running.
+    /// Returns [`Error::Diverged`] if another process has, which means that this store was rolled
+    /// back or that a copy of it is running.
     pub fn check_writer(&self, shard: u16, first: Writer) -> Result<()> {
         let bytes = match self.get(&writer_name(shard)) {
             Err(Error::Missing(_)) => return Ok(()),

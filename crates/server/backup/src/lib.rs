@@ -1,20 +1,32 @@
-//! Logical backups, in a directory or in object storage: full backups of shards, and the parts of their change streams.
+//! Logical backups with point-in-time recovery, stored in a local directory or in object storage.
+//!
+//! A full backup alone loses every write made after it, and taking one is too expensive to do
+//! constantly. This crate therefore stores two things for each shard. A periodic *full backup*
+//! holds the commands that recreate all keys of a snapshot; it consists of *pieces* and a manifest.
+//! The *log* is a continuous copy of the shard's change stream, and consists of *parts*.
 //!
 //! ```text
 //!  Shard ─ changes ─▶ Log::ship ──▶ parts ────────────┐
 //!        └ keys ────▶ upkeep ─────▶ pieces, manifest ─┴─▶ Catalog ─▶ Plan ─▶ replay ─▶ commands
 //! ```
 //!
-//! This crate knows no commands and no store. The server implements [`Shard`], and runs what a [`Plan`] replays.
-//! The command line writes a [`OneOff`] backup, which has no log.
+//! A restore loads the newest full backups taken before the target time, and then replays the logs
+//! up to that time. For example, with full backups from 02:00 and 14:00, restoring to 09:30 loads
+//! the first one and replays the changes made between 02:00 and 09:30.
+//!
+//! The crate treats commands as opaque bytes and never accesses a store. The server implements
+//! [`Shard`] to supply the data, and executes the commands that a [`Plan`] replays. The
+//! command-line tool writes a [`OneOff`] backup, which has no log.
 //!
 //! # Invariants
-//! - Each store writes to the folder of its own [`History`].
-//! - An object is written whole, and only a [`Writer`] is replaced. A name says what its object holds, so
-//!   one listing describes all.
-//! - A manifest is written after its pieces, and removed before them.
-//! - A plan exists only for a moment that a complete full backup and a log without a gap reach, in each slot,
-//!   or for a one-off backup with all its objects.
+//! - Each store writes only to the folder of its own [`History`], so it cannot damage the backups
+//!   of another store.
+//! - Objects are written atomically, and only the [`Writer`] record is ever overwritten. An
+//!   object's name describes its contents, so a single listing describes the whole archive.
+//! - A manifest is written after its pieces and removed before them, so an interrupted backup never
+//!   looks complete.
+//! - A plan exists only if, for every slot, a complete full backup and a log without gaps reach the
+//!   target time, or if it restores a one-off backup whose objects are all present.
 #![allow(missing_docs, reason = "only the two programs use this crate")]
 
 mod archive;

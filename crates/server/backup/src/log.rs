@@ -1,54 +1,60 @@
-//! Copies the change stream of a shard to the archive.
+//! Log shipping: copies a shard's change stream to the backup archive.
 //!
-//! The archive is the only state: a new leader continues after the last part that it finds there.
+//! The archive itself is the only record of progress. After a failover, the new leader lists the
+//! archive and resumes after the last log part it finds.
 
 use aryavarth_topology::Position;
 
 use crate::names::{SHARD_OF_FUNCTIONS, functions_name};
 use crate::{Archive, Copied, Entry, Error, Part, Pieces, Result, Slots};
 
-/// The start of the stream of a shard that was split off.
+/// The position at which the change stream begins for a shard that was created by a split.
 pub(crate) const ORIGIN: Position = Position { time: 0, number: 1 };
-/// Maximum number of reads of the stream in one call, while the clock is behind the backup.
+/// Limits how many times one `ship` call reads the change stream while the system clock is earlier
+/// than the newest timestamp in the backup.
 const READS_AFTER_STEP: usize = 256;
 
-/// A shard that this server leads.
+/// The data source for a backup: a shard of which this server is the leader.
 pub trait Shard {
     fn number(&self) -> u16;
-    /// Waits until all changes so far can be read.
+    /// Waits until all changes made so far are readable, and returns a watermark that covers them.
     fn mark(&self) -> Result<Mark>;
-    /// Some durable changes that follow a position.
+    /// Reads the next group of durable changes that follow position `after`.
     fn read(&self, after: Position) -> Result<Read>;
-    /// The command that replaces all libraries of functions by the present ones.
+    /// Returns an encoded command that replaces all function libraries with the ones currently
+    /// loaded.
     fn functions(&self) -> Result<Vec<u8>>;
-    /// Adds commands that create all keys of one moment.
+    /// Writes a point-in-time snapshot of the shard to `pieces`, as commands that recreate every
+    /// key.
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied>;
 }
 
 pub struct Mark {
-    /// No later change has this time or an earlier one.
+    /// Watermark in Unix milliseconds. Every future change will have a strictly greater timestamp.
     pub time: u64,
     pub slots: Slots,
 }
 
 pub enum Read {
-    /// Empty at the end of the stream.
+    /// The next changes in the stream, or an empty list if the reader has caught up.
     Changes(Vec<Entry>),
-    /// The next changes were not recorded, or not kept.
+    /// The stream has a gap, because the next changes were never recorded or are no longer
+    /// retained.
     Lost { resumes_after: Position },
 }
 
 pub struct Shipped {
-    /// The archive has the changes up to this time.
+    /// The time, in Unix milliseconds, up to which changes have been archived.
     pub until: u64,
-    /// Whether changes were skipped, or the shard was split.
+    /// Whether a new full backup is needed, because the log skipped changes or the shard was split.
     pub needs_full: bool,
 }
 
-/// The end of a shard's log in the archive.
+/// Appends a shard's changes to its log in the archive, and tracks where that log ends.
 pub struct Log {
     newest: Option<Part>,
-    /// The libraries of functions that this leader has written last.
+    /// The function libraries that this leader last archived, kept to avoid uploading them again
+    /// unchanged.
     functions: Vec<u8>,
 }
 
@@ -58,10 +64,12 @@ impl Log {
         Ok(Log { newest, functions: Vec::new() })
     }
 
-    /// Writes all changes so far, in at least one part. After an error, it can be called again.
+    /// Uploads all changes made so far, always writing at least one log part. The call is safe to
+    /// retry after an error.
     pub fn ship(&mut self, archive: &Archive, shard: &dyn Shard) -> Result<Shipped> {
         let Mark { time, slots } = shard.mark()?;
-        // Shards are never merged.
+        // Shards are never merged, so a shard that has gained slots cannot be the one that wrote
+        // this log.
         if self.newest.is_some_and(|newest| !newest.slots.contains(slots)) {
             return Err(Error::Diverged(shard.number()));
         }
@@ -69,11 +77,13 @@ impl Log {
         let mut part =
             Part { shard: shard.number(), after: start, last: start, until: time, slots };
         let mut needs_full = self.newest.is_some_and(|newest| newest.slots != slots);
-        // After the clock has stepped back, all changes are later than `time`.
+        // Detect a system clock that has jumped backwards. In that case every change has a
+        // timestamp greater than `time`.
         let before_step = self.newest.map(|newest| newest.until).filter(|until| *until > time);
         let mut bytes = Vec::new();
         let mut reads = 0;
-        // More changes of the last millisecond may follow.
+        // A part that is closed early cannot claim to cover its last millisecond, because more
+        // changes with that timestamp may follow.
         let cut = |part: Part| Part { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {
             match shard.read(part.last)? {
@@ -111,7 +121,8 @@ impl Log {
         Ok(Shipped { until: time, needs_full })
     }
 
-    /// Functions are in no change stream, as a cluster keeps them in its topology.
+    /// Archives the function libraries if they have changed. They need separate handling because a
+    /// cluster stores them in its topology, so they appear in no change stream.
     fn put_functions(&mut self, archive: &Archive, command: Vec<u8>, time: u64) -> Result<()> {
         if command != self.functions {
             archive.put(&functions_name(time), command.clone())?;
@@ -127,7 +138,8 @@ impl Log {
                 && (old.last, old.slots) == (part.after, part.slots)
                 && old.until < part.until
         };
-        // Otherwise an idle shard would add objects for ever.
+        // Delete the previous part if it was empty and is now superseded. Otherwise an idle shard
+        // would accumulate objects indefinitely.
         self.newest
             .replace(part)
             .filter(is_replaced)

@@ -1,4 +1,5 @@
-//! The names of objects in the folder `history-ID`. Times are milliseconds since 1970.
+//! The naming scheme for backup objects inside a `history-ID` folder. All times are Unix timestamps
+//! in milliseconds.
 //!
 //! ```text
 //!  shard-1/writer                                             the process that writes the log
@@ -13,34 +14,37 @@ use std::fmt;
 
 use aryavarth_topology::Position;
 
-/// The shard whose leader backs up the libraries of functions. It always exists.
+/// The shard whose leader backs up the function libraries. Shard 1 is used because it always
+/// exists.
 pub(crate) const SHARD_OF_FUNCTIONS: u16 = 1;
 
 pub(crate) fn functions_name(time: u64) -> String {
     format!("shard-{SHARD_OF_FUNCTIONS}/functions/{time}")
 }
 
-/// A range of slots. Two ranges of one cluster are disjoint, or one contains the other.
+/// An inclusive range of hash slots. Within one cluster, any two ranges are either disjoint or
+/// nested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slots {
     pub first: u16,
     pub last: u16,
 }
 
-/// Consecutive changes of a shard.
+/// Describes one object of a shard's backup log, which holds a run of consecutive changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     pub shard: u16,
-    /// The position before its first change.
+    /// The stream position immediately before the first change in this log part.
     pub after: Position,
     pub last: Position,
-    /// No change of this time or an earlier one follows `last`, unless the clock has stepped back.
+    /// The time, in Unix milliseconds, up to which the log is complete. Every change after `last`
+    /// has a greater timestamp, unless the clock has jumped backwards.
     pub until: u64,
-    /// The shard had these slots at `until`, or later.
+    /// The slots that the shard owned, observed at or after the time `until`.
     pub slots: Slots,
 }
 
-/// An attempt at a full backup.
+/// Identifies one attempt to write a full backup of a shard, whether or not it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt {
     pub shard: u16,
@@ -48,21 +52,22 @@ pub struct Attempt {
     pub random: u64,
 }
 
-/// All keys of a shard after one change.
+/// Describes a completed full backup: a snapshot of all keys of a shard at one position in its
+/// change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full {
     pub attempt: Attempt,
-    /// No change in it is later.
+    /// Upper bound on the timestamps of the changes included in the backup, in Unix milliseconds.
     pub time: u64,
     pub position: Position,
     pub slots: Slots,
     pub pieces: u64,
 }
 
-/// Says that a one-off backup is complete.
+/// A marker object whose presence shows that a one-off backup is complete.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal {
-    /// That of its newest full backup.
+    /// Timestamp of the newest full backup that the seal covers, in Unix milliseconds.
     pub time: u64,
     pub fulls: u64,
 }
@@ -82,7 +87,7 @@ impl Slots {
         self.first <= other.first && other.last <= self.last
     }
 
-    /// The lowest of these slots that none of `ranges` has.
+    /// Returns the lowest slot in this range that is not covered by any of `ranges`.
     pub fn lowest_outside(self, ranges: impl Iterator<Item = Slots>) -> Option<u16> {
         let mut ranges: Vec<Slots> = ranges.collect();
         ranges.sort_by_key(|range| range.first);
@@ -106,7 +111,8 @@ impl Part {
         format!("shard-{shard}/log/{after}_{last}_{until}_{slots}")
     }
 
-    /// Such a part only shows that nothing was written. The next part replaces it.
+    /// Returns whether this log part contains no changes. An empty part only records that the shard
+    /// was idle, and is superseded by the next part.
     pub(crate) fn is_empty(&self) -> bool {
         self.after == self.last
     }
@@ -133,7 +139,8 @@ impl Seal {
 }
 
 impl Name {
-    /// `None` for other objects.
+    /// Parses an object name. Returns `None` if it is not one of the recognized kinds of backup
+    /// object.
     pub fn parse(name: &str) -> Option<Name> {
         let (shard, rest) = name.strip_prefix("shard-")?.split_once('/')?;
         let shard = shard.parse().ok()?;
@@ -143,7 +150,8 @@ impl Name {
         let slots = |first: u64, last: u64| {
             Some(Slots { first: first.try_into().ok()?, last: last.try_into().ok()? })
         };
-        // Restore plans add to these times, which must not overflow.
+        // Reject huge timestamps, so that arithmetic on them cannot overflow when a restore is
+        // planned.
         let is_time = |time: u64| i64::try_from(time).is_ok();
         Some(match (kind, &numbers?[..]) {
             ("log", &[after_time, after_number, time, number, until, first, last])

@@ -1,20 +1,25 @@
-//! A one-off backup: a full backup of each shard, and no log. `aryavarth backup` writes it.
+//! One-off backups, as written by `aryavarth backup`. They consist of a full backup of each shard
+//! and no log.
 //!
-//! Its last object, the *seal*, distinguishes it from a continuous backup that has lost its log.
+//! A marker object called the *seal* is written last. It distinguishes a complete one-off backup
+//! from a continuous backup whose log has been lost.
 
 use std::hash::{BuildHasher, RandomState};
 
 use crate::names::Seal;
 use crate::{Archive, Catalog, Copied, Error, Full, Pieces, Result};
 
-/// A one-off backup that is being written. It is a history of its own.
+/// A one-off backup in progress. Each one is stored as a separate history with a random id.
 pub struct OneOff {
     archive: Archive,
 }
 
 impl OneOff {
+    /// Starts a one-off backup in the empty archive `root`.
+    ///
     /// # Errors
-    /// [`Error::NotEmpty`], as a second history would make each restore ambiguous.
+    /// Returns [`Error::NotEmpty`] if `root` already contains objects, because a second history
+    /// would make every restore ambiguous.
     pub fn begin(root: &Archive) -> Result<OneOff> {
         if !root.list("")?.is_empty() {
             return Err(Error::NotEmpty);
@@ -22,17 +27,18 @@ impl OneOff {
         Ok(OneOff { archive: root.history(&format!("{:016x}", RandomState::new().hash_one(0))) })
     }
 
-    /// The name of the folder that has all its objects.
+    /// Returns the name of the folder that contains all objects of this backup.
     pub fn folder(&self) -> &str {
         self.archive.folder.trim_end_matches('/')
     }
 
-    /// Begins an attempt at a shard, which [`Pieces::complete`] ends.
+    /// Starts an attempt to back up one shard. Call [`Pieces::complete`] to finish it.
     pub fn shard(&self, shard: u16, began: u64) -> Pieces<'_> {
         Pieces::begin(&self.archive, shard, began)
     }
 
-    /// Removes the pieces of failed attempts, and makes the backup restorable. Returns its time.
+    /// Deletes the pieces left by failed attempts and writes the seal, which makes the backup
+    /// restorable. Returns the backup's timestamp.
     pub fn seal(&self) -> Result<u64> {
         let catalog = self.archive.catalog()?;
         catalog.unfinished().try_for_each(|it| self.archive.remove_pieces(&catalog, it))?;
@@ -41,14 +47,14 @@ impl OneOff {
         self.archive.put(&seal.name(), Vec::new()).map(|()| seal.time)
     }
 
-    /// Removes all its objects.
+    /// Abandons the backup and deletes every object written so far.
     pub fn discard(&self) -> Result<()> {
         self.archive.list("")?.iter().try_for_each(|name| self.archive.remove(name))
     }
 }
 
 impl Pieces<'_> {
-    /// Writes the last piece and the manifest.
+    /// Completes the full backup by writing its last piece and then its manifest.
     pub fn complete(self, copied: Copied) -> Result<Full> {
         let archive = self.archive;
         let Copied { position, time, slots, settings } = copied;
@@ -58,12 +64,14 @@ impl Pieces<'_> {
 }
 
 impl Catalog {
-    /// Whether the history has no log, so that it is a one-off backup or a part of one.
+    /// Returns whether the history has no log, which identifies it as a one-off backup, possibly an
+    /// incomplete one.
     pub fn is_one_off(&self) -> bool {
         self.logs.is_empty()
     }
 
-    /// The time and the full backups of a one-off backup.
+    /// Returns the timestamp and the per-shard full backups of a one-off backup. Fails if the seal
+    /// or any full backup is missing.
     pub(crate) fn sealed(&self) -> Result<(u64, Vec<Full>)> {
         let seal = self.seal.ok_or(Error::Incomplete("it is running, or was interrupted"))?;
         let fulls = self.cover(u64::MAX).ok().filter(|it| it.len() as u64 == seal.fulls);

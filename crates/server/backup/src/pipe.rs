@@ -1,4 +1,5 @@
-//! [`Storage`] in another process, so that the command line needs no client for object storage.
+//! Forwards [`Storage`] calls over pipes to another process, so that the CLI does not need to link
+//! an object storage client.
 //!
 //! ```text
 //!  request   verb │ name │ content        each field: length u64, big-endian │ bytes
@@ -10,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::{Error, Result, Storage};
 
-/// The end of the pipes that sends requests.
+/// The client side of the pipe protocol, which forwards each storage call to another process.
 pub struct Piped<R, W>(Mutex<(R, W)>);
 
 impl<R: Read, W: Write> Piped<R, W> {
@@ -54,8 +55,8 @@ impl<R: Read + Send, W: Write + Send> Storage for Piped<R, W> {
     }
 }
 
-/// Answers the requests of a [`Piped`] until they end. If the storage could not be opened, each
-/// reply is that error.
+/// Serves requests from a [`Piped`] until it closes the pipe. If the storage could not be opened,
+/// every request is answered with that error.
 pub fn serve(
     storage: &Result<impl Storage>,
     mut requests: impl Read,

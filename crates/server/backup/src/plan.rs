@@ -1,12 +1,16 @@
-//! Chooses the objects that restore a moment.
+//! Plans a point-in-time restore by choosing which backup objects to replay, and in which order.
+//!
+//! Each slot is restored from a full backup, followed by the log up to the target time. Shard
+//! splits complicate this, because the changes to a slot may continue in the log of another shard:
 //!
 //! ```text
 //!  shard 1    full ──────── log ──┬── log ─────────│
 //!  shard 33                 split └── log ─────────│ the moment
 //! ```
 //!
-//! A shard that was split off after a full backup is replayed from the start of its log, after its parent. A
-//! parent has a lower number than its children.
+//! A shard that was split off after the full backup is replayed from the start of its own log,
+//! after its parent. A parent always has a lower shard number than its children, so replaying in
+//! numeric order is sufficient.
 
 use std::ops::RangeInclusive;
 use std::time::UNIX_EPOCH;
@@ -16,20 +20,20 @@ use aryavarth_topology::Position;
 use crate::log::ORIGIN;
 use crate::{Catalog, Error, Full, Part, Result};
 
-/// The moment to restore.
+/// The point in a store's history up to which a backup is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// The newest one.
+    /// Restore the most recent state in the backup.
     End,
-    /// With all changes of this millisecond.
+    /// Restore all changes up to and including this Unix timestamp, in milliseconds.
     Time(u64),
-    /// With the batches that end at this position or before it.
+    /// Restore all batches that end at or before this position in the change stream.
     Position(Position),
 }
 
 #[derive(Debug)]
 pub struct Plan {
-    /// The last position to replay.
+    /// The change stream position at which replay stops, inclusive.
     pub end: Position,
     pub(crate) steps: Vec<Step>,
 }
@@ -42,7 +46,8 @@ pub(crate) enum Step {
 }
 
 impl Until {
-    /// A time such as `2026-12-21T10:15:00Z`, or a position such as `1798265371204-3`.
+    /// Parses a restore target: either a time such as `2026-12-21T10:15:00Z` or a stream position
+    /// such as `1798265371204-3`.
     pub fn parse(text: &str) -> Result<Until> {
         if let Some(position) = Position::parse(text.as_bytes()).filter(|_| text.contains('-')) {
             return Ok(Until::Position(position));
@@ -55,8 +60,11 @@ impl Until {
 }
 
 impl Plan {
+    /// Plans a restore up to `until` from the objects in `catalog`.
+    ///
     /// # Errors
-    /// Why the moment cannot be restored. [`Until::End`] fails if a gap hides later changes.
+    /// Fails if the backups do not cover the target. [`Until::End`] also fails if a gap in a log
+    /// makes newer changes unreachable.
     pub fn new(catalog: &Catalog, until: Until) -> Result<Plan> {
         match until {
             Until::End if catalog.is_one_off() => {
@@ -70,7 +78,8 @@ impl Plan {
                 Err(Error::Until("each shard has its own positions: give a time"))
             }
             Until::Position(end) => {
-                // A full backup of the same millisecond may have later changes.
+                // Start from a strictly older full backup, because one taken in the same
+                // millisecond may already include changes after `end`.
                 Ok(Plan { end, ..Plan::at(catalog, end.time.saturating_sub(1), end.time)? })
             }
             Until::End => {
@@ -89,7 +98,7 @@ impl Plan {
         }
     }
 
-    /// A plan for `time` with full backups up to `full_time`.
+    /// Plans a restore up to `time`, starting from full backups taken no later than `full_time`.
     fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<Plan> {
         let mut steps = Vec::new();
         let mut newest_full = 0;
@@ -101,7 +110,8 @@ impl Plan {
             steps.push(Step::Log { after: full.position, parts });
             for (shard, log) in catalog.logs.iter().filter(|(it, _)| **it > full.attempt.shard) {
                 let slots = log[0].slots;
-                // Its parent may still have had the slots at that time.
+                // Replay a child shard only if its slots are not covered yet. At the target time,
+                // its parent may still have owned them.
                 if full.slots.contains(slots)
                     && slots.lowest_outside(reached.iter().copied()).is_some()
                 {
@@ -121,7 +131,8 @@ impl Plan {
         Ok(Plan { end: Position { time, number: u64::MAX }, steps })
     }
 
-    /// The times that can be restored, in their order.
+    /// Returns the time ranges within which a point-in-time restore is possible, in ascending
+    /// order.
     pub fn windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
         if let Ok((time, _)) = catalog.sealed() {
             return vec![time..=time];
@@ -131,7 +142,8 @@ impl Plan {
         let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();
         let mut windows: Vec<RangeInclusive<u64>> = Vec::new();
         for (index, &start) in starts.iter().enumerate().filter(|(_, it)| is_reached(**it)) {
-            // The same full backups are used up to the next one, so the logs alone decide.
+            // Until the next full backup, every restore starts from the same full backups, so only
+            // the logs limit the window. Find its end by binary search.
             let mut beyond = starts.get(index + 1).copied().unwrap_or(end + 1).max(start + 1);
             let mut last = if is_reached(beyond - 1) { beyond - 1 } else { start };
             while last + 1 < beyond {

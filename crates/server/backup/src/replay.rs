@@ -1,4 +1,4 @@
-//! Reads the objects of a plan, one after the other.
+//! Executes a restore plan by reading its backup objects in order.
 
 use aryavarth_topology::Position;
 
@@ -7,7 +7,8 @@ use crate::plan::Step;
 use crate::{Archive, Entry, Error, Part, Plan, Result};
 
 impl Plan {
-    /// What the newest full backup of the plan has stored as [`Copied::settings`](crate::Copied::settings).
+    /// Returns the [`Copied::settings`](crate::Copied::settings) that were saved with the plan's
+    /// newest full backup.
     pub fn settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {
             Step::Full(full) => Some(full.name()),
@@ -17,10 +18,11 @@ impl Plan {
         String::from_utf8(archive.get(&name)?).map_err(|_| Error::Corrupt(name))
     }
 
-    /// Calls `run` with the commands that turn an empty store into that of the moment.
+    /// Calls `run` with each command needed to bring an empty store to the target state.
     ///
     /// # Errors
-    /// If an object is missing or corrupt. The commands so far are useless then.
+    /// Fails if an object is missing or corrupt. The caller must then discard the partially
+    /// restored data.
     pub fn replay<E: From<Error>>(
         &self,
         archive: &Archive,
@@ -58,7 +60,8 @@ impl Plan {
                 continue;
             }
             let entries = read(archive, part.name())?;
-            // Otherwise the part belongs to another history of the shard.
+            // The part must start at or contain the position replayed so far. Otherwise it belongs
+            // to a divergent history of the shard.
             if part.after != after && !entries.iter().any(|entry| entry.position == after) {
                 return Err(Error::Gap { shard: part.shard, after }.into());
             }

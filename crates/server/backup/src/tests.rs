@@ -1,4 +1,5 @@
-//! Shards whose state is the list of their commands, and a storage that fails at a chosen call.
+//! Tests backup and restore using model shards, whose state is just a list of commands, and
+//! in-memory storage that can inject a fault at any call.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,13 +17,13 @@ const HALVES: [Slots; 2] = [Slots { first: 0, last: 8191 }, Slots { first: 8192,
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    /// The request does not arrive.
+    /// The request fails without reaching the storage.
     Refused,
-    /// The request takes effect, and the connection breaks.
+    /// The request takes effect, but the connection breaks before the reply arrives.
     Unanswered,
-    /// Writes fail from this call on.
+    /// The storage is full: every write fails, starting with the chosen call.
     Full,
-    /// All calls fail from this one on, as after a crash.
+    /// Simulates a crash: every call fails, starting with the chosen one.
     Crash,
 }
 
@@ -85,21 +86,22 @@ impl Storage for Memory {
     }
 }
 
-/// A cluster of one shard, or of two after its split. A command names its half of the slots and its position.
+/// A model cluster with one shard, which can be split in two. Each command records its stream
+/// position and which half of the slots it affects.
 #[derive(Default)]
 struct Cluster {
     now: Cell<u64>,
     is_split: Cell<bool>,
-    /// Each change with its shard.
+    /// Every committed change, paired with the number of its shard.
     changes: RefCell<Vec<(u16, Entry)>>,
-    /// The streams lack the changes up to this position.
+    /// If set, the change streams report all changes up to this position as lost.
     lost: Cell<Option<Position>>,
 }
 
 struct Leader<'c>(&'c Cluster, u16);
 
 impl Cluster {
-    /// Commits a batch of three changes in each half.
+    /// Commits a batch of three changes to each half of the slot range.
     fn write(&self) {
         let time = self.now.get() + 5;
         for number in 1..=6 {
@@ -118,7 +120,8 @@ impl Cluster {
         by_half(changes.iter().map(|(_, it)| it.clone()).filter(|it| it.position <= end).collect())
     }
 
-    /// What a new leader of each shard does. Returns the time that it reports as backed up.
+    /// Runs one backup round for each shard, as a newly elected leader would. Returns the time up
+    /// to which the data is reported as backed up.
     fn back_up(&self, archive: &Archive) -> Result<u64> {
         let leaders = (1..=1 + u16::from(self.is_split.get())).map(|shard| Leader(self, shard));
         for leader in leaders {
@@ -198,7 +201,8 @@ fn restored(archive: &Archive, until: Until) -> Result<[Vec<Vec<u8>>; 2]> {
     Ok(by_half(entries))
 }
 
-/// Each time is restored exactly or refused, as the windows say. Returns the windows.
+/// Checks that restores inside the reported restore windows produce the exact state, and that those
+/// outside fail. Returns the windows.
 fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
     let objects = memory.bucket().objects.clone();
     let archive = Memory(Arc::new(Mutex::new(Bucket { objects, ..Bucket::default() }))).archive();
@@ -215,7 +219,8 @@ fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
     windows.into_iter().map(|window| window.into_inner()).collect()
 }
 
-/// Ten rounds with a split, an idle round and removals. A fault lasts until the end of its round.
+/// Runs ten backup rounds that include a shard split, an idle period and pruning. An injected fault
+/// lasts until the end of the round in which it occurs.
 fn run(fault: Option<(usize, Fault)>) -> (Memory, Vec<(u64, u64)>) {
     let cluster = Cluster::default();
     let memory = Memory::default();
@@ -343,7 +348,8 @@ fn a_gap_after_a_split_ends_with_the_next_full_backups() {
     assert_eq!(check_all_times(&cluster, &memory), [(10, 10), (20, 20)]);
 }
 
-/// The positions of changes never go back, so they keep the time of the last change before the step.
+/// Stream positions are monotonic, so after the clock jumps backwards, new changes keep the
+/// timestamp of the last change before the jump.
 #[test]
 fn no_change_is_omitted_after_the_clock_steps_back() {
     let (cluster, memory) = two_rounds();

@@ -1,13 +1,14 @@
-//! The connected clients: what other threads can read about a connection, and messages for it.
+//! The registry of connected clients, which holds the connection state that is shared between
+//! threads.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `blocked` | whether a client waits until a key is written |
-//! | `line` | a client as `CLIENT LIST` shows it |
-//! | `eviction` | which clients to evict |
-//! | `message` | messages without a request, on their way to clients |
-//! | `recent_buffers` | the largest buffers of the last seconds |
-//! | `subscriptions` | what a client receives without a request |
+//! | `blocked` | whether a client is blocked on a key |
+//! | `line` | formatting for `CLIENT LIST` |
+//! | `eviction` | choosing which clients to evict |
+//! | `message` | push messages in transit to clients |
+//! | `recent_buffers` | peak buffer sizes over the last few seconds |
+//! | `subscriptions` | which push messages a client receives |
 
 pub mod blocked;
 mod eviction;
@@ -40,8 +41,8 @@ use recent_buffers::RecentBuffers;
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
 use tokio::sync::Notify;
 
-/// A client whose name begins so counts as a cluster client. Libraries give all their connections the
-/// same name, but ask for the slots on only one.
+/// Client name prefix that marks a connection as cluster-aware. This is useful because client
+/// libraries give all their connections the same name, but fetch the slot map on only one of them.
 const CLUSTER_CLIENT: &str = "cluster-client";
 
 /// Where a connection comes from.
@@ -51,16 +52,16 @@ pub enum Origin {
         peer: SocketAddr,
         local: SocketAddr,
     },
-    /// Over a Unix socket.
+    /// A connection to the Unix socket at this path.
     File(PathBuf),
-    /// Another node forwards the requests, after checking the client.
+    /// Requests forwarded by another node, which has already checked the client.
     Node(NodeId),
-    /// The server itself, which loads data. The session begins in this database.
+    /// An internal session that the server uses to load data, starting in the given database.
     Server(Database),
 }
 
 impl Origin {
-    /// Whether protected mode accepts it.
+    /// Returns whether the connection counts as local, so that protected mode accepts it.
     pub fn is_local(&self) -> bool {
         match self {
             Origin::Network { peer, .. } => peer.ip().to_canonical().is_loopback(),
@@ -68,12 +69,13 @@ impl Origin {
         }
     }
 
-    /// Whether the value of an option such as `enable-debug-command` includes this client.
+    /// Returns whether a setting such as `enable-debug-command`, when set to `value`, grants access
+    /// to this client.
     pub fn is_enabled_by(&self, value: EnabledFor) -> bool {
         value == EnabledFor::All || value == EnabledFor::Local && self.is_local()
     }
 
-    /// The address that failed logins are counted for.
+    /// Returns the IP address against which failed logins are counted.
     pub fn address(&self) -> IpAddr {
         match self {
             Origin::Network { peer, .. } => peer.ip(),
@@ -83,7 +85,7 @@ impl Origin {
         }
     }
 
-    /// The client's address as Redis prints it.
+    /// Returns the client's address, formatted as in Redis.
     pub fn peer(&self) -> String {
         match self {
             Origin::Network { peer, .. } => peer.to_string(),
@@ -93,7 +95,7 @@ impl Origin {
         }
     }
 
-    /// The server's address as Redis prints it.
+    /// Returns the server-side address of the connection, formatted as in Redis.
     pub fn local(&self) -> String {
         match self {
             Origin::Network { local, .. } => local.to_string(),
@@ -104,77 +106,79 @@ impl Origin {
     }
 }
 
-/// Names that a client has given itself, and its user.
+/// The names that identify a client: its connection name, client library and ACL user.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    /// By `CLIENT SETNAME`.
+    /// The connection name set with `CLIENT SETNAME`.
     pub name: String,
-    /// By `CLIENT SETINFO LIB-NAME`.
+    /// The client library's name, set with `CLIENT SETINFO LIB-NAME`.
     pub library: String,
-    /// By `CLIENT SETINFO LIB-VER`.
+    /// The client library's version, set with `CLIENT SETINFO LIB-VER`.
     pub library_version: String,
-    /// The user logged in as.
+    /// The name of the authenticated ACL user.
     pub user: String,
 }
 
-/// The state of a client that other threads can read. Its worker updates it.
+/// The part of a connection's state that other threads can read. The worker that serves the
+/// connection keeps it up to date.
 pub struct Client {
     pub(crate) id: ClientId,
     pub(crate) origin: Origin,
     pub(crate) flags: Arc<ClientFlags>,
-    /// Wakes the tasks that wait until it [has left](Client::has_left).
+    /// Wakes the tasks that are [waiting for the connection to close](Client::has_left).
     left: Notify,
-    /// The file descriptor of its socket.
+    /// The file descriptor of the client's socket.
     fd: i32,
     pub(crate) worker: usize,
-    /// When it connected, by the monotonic clock.
+    /// The monotonic time at which the client connected.
     pub(crate) since: Duration,
     names: Mutex<Names>,
-    /// Bytes of memory of `names`.
+    /// Memory used by `names`, in bytes.
     pub(crate) names_memory: AtomicUsize,
-    /// When it was last active, in milliseconds of the monotonic clock.
+    /// The monotonic time of the client's last activity, in milliseconds.
     last_active: AtomicU64,
-    /// Bytes of requests that are not evaluated yet.
+    /// Size in bytes of the requests that have been received but not yet executed.
     input: AtomicUsize,
-    /// Bytes of replies not yet sent.
+    /// Size in bytes of the replies that have not been sent yet.
     output: AtomicUsize,
-    /// Memory of its buffers, in bytes.
+    /// Memory used by the client's buffers, in bytes.
     memory: AtomicUsize,
-    /// Commands queued by `MULTI`; -1 without.
+    /// Number of commands queued since `MULTI`, or -1 outside a transaction.
     pub(crate) queued: AtomicI64,
     /// Number of watched keys.
     pub(crate) watched: AtomicUsize,
-    /// Number of channels, patterns and shard channels that it subscribes to.
+    /// Number of channels, patterns and shard channels to which the client is subscribed.
     pub(crate) subscriptions: [AtomicUsize; Kind::COUNT],
-    /// The client that gets its invalidations: 0 if it is the client itself, -1 if it tracks no
-    /// keys.
+    /// ID of the client to which cache invalidations are redirected: 0 if they are not redirected,
+    /// or -1 if tracking is off.
     pub(crate) redirection: AtomicI64,
-    /// Whether that client has left.
+    /// Whether the client to which invalidations are redirected has disconnected.
     pub(crate) has_broken_redirection: AtomicBool,
-    /// Whether it is notified of all keys with some prefixes.
+    /// Whether the client tracks keys by prefix (`CLIENT TRACKING` in `BCAST` mode).
     pub(crate) tracks_prefixes: AtomicBool,
-    /// Whether it sees the commands of all clients.
+    /// Whether the client is in `MONITOR` mode.
     pub(crate) is_monitor: AtomicBool,
-    /// Whether it has sent `SYNC` or `PSYNC`.
+    /// Whether the client has sent `SYNC` or `PSYNC`.
     is_replica: AtomicBool,
-    /// The index of its last command plus one; 0 if there is none.
+    /// One more than the index of the client's most recent command, or 0 if it has not sent any.
     last_command: AtomicUsize,
     pub(crate) protocol: AtomicU64,
     /// The number of the selected database.
     pub(crate) database: AtomicU16,
-    /// Set while one of its commands waits until a key is written.
+    /// Set while the client is blocked waiting for a key to be written.
     pub(crate) blocked: BlockedFlag,
     /// Set while `WAIT` or `WAITAOF` waits for replicas.
     awaits_replicas: AtomicBool,
-    /// Whether its latest wait for keys or replicas has a timeout.
+    /// Whether the client's most recent wait for keys or replicas has a timeout.
     pub(crate) wait_has_timeout: AtomicBool,
-    /// `CLIENT NO-EVICT`.
+    /// Whether the client has exempted itself from eviction with `CLIENT NO-EVICT`.
     pub(crate) no_evict: AtomicBool,
-    /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
+    /// A hash of the cluster-wide ACL rules that this client last set for its own user, or 0 if it
+    /// has set none.
     own_rules: AtomicU64,
-    /// Total bytes received from it.
+    /// Total bytes received from the client.
     received: AtomicU64,
-    /// Total bytes sent to it.
+    /// Total bytes sent to the client.
     sent: AtomicU64,
 }
 
@@ -194,33 +198,35 @@ impl Client {
         &self.flags
     }
 
-    /// The file descriptor of its socket.
+    /// Returns the file descriptor of the client's socket.
     pub fn fd(&self) -> i32 {
         self.fd
     }
 
-    /// The number of the worker that serves it.
+    /// Returns the index of the worker that serves this client.
     #[inline]
     pub fn worker(&self) -> usize {
         self.worker
     }
 
-    /// Records that the connection is closed, or must be.
+    /// Marks the connection as closed or due to be closed, and wakes any tasks that are waiting for
+    /// that.
     pub fn mark_killed(&self) {
         self.flags.killed.store(true, Ordering::SeqCst);
         self.left.notify_waiters();
     }
 
-    /// Returns once the connection is closed, or must be.
+    /// Waits until the connection has been closed or marked for closing.
     pub async fn has_left(&self) {
-        // From here on no notification is missed.
+        // Register for the notification before checking the flag, so that a wakeup cannot be
+        // missed.
         let left = self.left.notified();
         if !self.flags.killed.load(Ordering::SeqCst) {
             left.await;
         }
     }
 
-    /// Time since it connected.
+    /// Returns the time elapsed since the client connected.
     pub fn age(&self) -> Duration {
         clock::monotonic().saturating_sub(self.since)
     }
@@ -229,7 +235,7 @@ impl Client {
         self.names.lock()
     }
 
-    /// Changes the names, and updates `names_memory`.
+    /// Applies `change` to the client's names and updates the memory accounted for them.
     pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
         let mut names = self.names.lock();
         change(&mut names);
@@ -241,18 +247,18 @@ impl Client {
         self.names_memory.store(memory, Ordering::Relaxed);
     }
 
-    /// Whether it subscribes to anything.
+    /// Returns whether the client has any Pub/Sub subscriptions.
     pub fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
-    /// Time since its last activity.
+    /// Returns the time elapsed since the client was last active.
     pub fn idle(&self) -> Duration {
         let last = Duration::from_millis(self.last_active.load(Ordering::Relaxed));
         clock::monotonic().saturating_sub(last)
     }
 
-    /// Records activity.
+    /// Records that the client was active at `now`, which resets its idle time.
     #[inline]
     pub fn touch(&self, now: Duration) {
         self.last_active.store(now.as_millis() as u64, Ordering::Relaxed);
@@ -263,7 +269,7 @@ impl Client {
         self.last_command.store(command.index() + 1, Ordering::Relaxed);
     }
 
-    /// Counts bytes from the client, which are activity.
+    /// Counts bytes received from the client and resets its idle time.
     #[inline]
     pub fn note_received(&self, bytes: usize, now: Duration) {
         self.touch(now);
@@ -282,19 +288,19 @@ impl Client {
         }
     }
 
-    /// Publishes the bytes of requests that are not evaluated yet.
+    /// Makes the size of the client's unprocessed input visible to other threads.
     #[inline]
     pub fn report_input(&self, bytes: usize) {
         self.input.store(bytes, Ordering::Relaxed);
     }
 
-    /// Publishes the bytes of replies that are not sent yet.
+    /// Makes the size of the client's unsent output visible to other threads.
     #[inline]
     pub fn report_output(&self, bytes: usize) {
         self.output.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the sizes that its worker has published last.
+    /// Returns the buffer sizes most recently reported by the client's worker.
     pub fn buffers(&self) -> BufferSizes {
         BufferSizes {
             input: self.input.load(Ordering::Relaxed),
@@ -302,7 +308,8 @@ impl Client {
         }
     }
 
-    /// Publishes the memory of its buffers, by which clients are chosen for eviction.
+    /// Reports the memory used by the client's buffers, which determines the order in which clients
+    /// are evicted.
     #[inline]
     pub fn report_memory(&self, bytes: usize) {
         self.memory.store(bytes, Ordering::Relaxed);
@@ -312,7 +319,7 @@ impl Client {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// `CLIENT NO-EVICT ON`
+    /// Exempts the client from eviction (`CLIENT NO-EVICT ON`).
     pub fn forbid_eviction(&self) {
         self.no_evict.store(true, Ordering::Relaxed);
     }
@@ -321,18 +328,20 @@ impl Client {
         self.no_evict.store(false, Ordering::Relaxed);
     }
 
-    /// Whether one of its commands waits until a key is written.
+    /// Returns whether the client is blocked waiting for a key to be written.
     #[inline]
     pub fn is_blocked(&self) -> bool {
         self.blocked.is_on()
     }
 
-    /// Ends that wait. Returns false if it has ended already; otherwise the caller has to answer.
+    /// Unblocks the client. Returns `true` if this call unblocked it, in which case the caller must
+    /// send the reply, or `false` if it was no longer blocked.
     pub fn unblock(&self) -> bool {
         self.blocked.end()
     }
 
-    /// Records that the client waits for replicas until [`end_replica_wait`](Client::end_replica_wait).
+    /// Marks the client as waiting for replicas until
+    /// [`end_replica_wait`](Client::end_replica_wait) is called.
     pub fn begin_replica_wait(&self, timeout: Option<Duration>) {
         self.wait_has_timeout.store(timeout.is_some(), Ordering::Relaxed);
         self.awaits_replicas.store(true, Ordering::Relaxed);
@@ -347,7 +356,8 @@ impl Client {
         self.is_blocked() || self.awaits_replicas.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the client [is waiting](Client::is_waiting), and has set a timeout for that.
+    /// Returns whether the client [is waiting](Client::is_waiting) for keys or replicas with a
+    /// timeout.
     pub fn is_waiting_with_timeout(&self) -> bool {
         self.is_waiting() && self.wait_has_timeout.load(Ordering::Relaxed)
     }
@@ -369,17 +379,19 @@ impl Client {
         self.is_replica.store(true, Ordering::Relaxed);
     }
 
-    /// The reply of `CLIENT GETREDIR`.
+    /// Returns the ID of the client to which invalidations are redirected, as reported by
+    /// `CLIENT GETREDIR`.
     pub fn redirection(&self) -> i64 {
         self.redirection.load(Ordering::Relaxed)
     }
 
-    /// Whether the client that gets its invalidations has left.
+    /// Returns whether the client to which invalidations are redirected has disconnected.
     pub fn has_broken_redirection(&self) -> bool {
         self.has_broken_redirection.load(Ordering::Relaxed)
     }
 
-    /// Marks the client as the author of its user's rules before `store` runs, unless that fails.
+    /// Records this client as the author of its user's new ACL rules, identified by `hash`, and
+    /// then calls `store` to save them. The previous hash is restored if `store` fails.
     pub fn author_own_rules<T, E>(
         &self,
         hash: u64,
@@ -389,12 +401,12 @@ impl Client {
         store().inspect_err(|_| self.own_rules.store(before, Ordering::Release))
     }
 
-    /// Whether the rules that it last set for its own user have this hash.
+    /// Returns whether `hash` matches the ACL rules that this client last set for its own user.
     pub fn is_author_of(&self, hash: u64) -> bool {
         self.own_rules.load(Ordering::Acquire) == hash
     }
 
-    /// Forgets the name and the options that `RESET` removes.
+    /// Clears the connection name and the per-client options, as required by `RESET`.
     pub(crate) fn reset(&self) {
         self.set_names(|names| names.name.clear());
         self.allow_eviction();
@@ -409,29 +421,31 @@ impl fmt::Debug for Client {
     }
 }
 
-/// Number of bits of an id that count the clients of one node.
+/// Number of low bits in a client ID that hold a per-node counter. The node ID occupies the bits
+/// above them.
 const CLIENT_ID_BITS: u32 = 40;
 
-/// How a client of a replicated server gets its id.
+/// Determines the ID assigned to a new client of a replicated server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdChoice {
-    /// The id that it had on a follower.
+    /// The ID that the client already had on a follower, which is reused if it is free.
     pub kept: Option<ClientId>,
-    /// This node. Each has ids of its own, so that they can be kept.
+    /// This node's ID. Each node allocates from its own range of client IDs, so that a client can
+    /// keep its ID on another node.
     pub node: Option<NodeId>,
 }
 
-/// What the statistics count about connections.
+/// A connection event that is counted in the server's statistics.
 #[derive(Clone, Copy, Debug)]
 pub enum ConnectionEvent {
     Accepted,
-    /// Refused because there were too many, or by protected mode.
+    /// The connection was rejected by the client limit or by protected mode.
     Refused,
     /// Closed because of `maxmemory-clients`.
     Evicted,
     /// Closed because the client read its replies too slowly.
     OverOutputLimit,
-    /// Closed because of requests that were too long.
+    /// Closed because the client's requests exceeded the size limit.
     OverQueryLimit,
 }
 
@@ -442,14 +456,14 @@ impl ConnectionEvent {
 #[derive(Debug, Default)]
 pub struct Clients {
     eviction: eviction::ClientEviction,
-    /// `CLIENT PAUSE`.
+    /// The server-wide `CLIENT PAUSE` state.
     pause: pause::Pause,
     last_id: AtomicU64,
     by_id: RwLock<BTreeMap<ClientId, Arc<Client>>>,
     count: AtomicUsize,
     /// How often each [`ConnectionEvent`] has happened.
     totals: [AtomicU64; ConnectionEvent::COUNT],
-    /// Bytes of clients that have left. Changed while `by_id` is locked.
+    /// Traffic totals of disconnected clients. Only updated while `by_id` is locked.
     gone: Gone,
     recent_buffers: Mutex<RecentBuffers>,
 }
@@ -474,7 +488,7 @@ impl Clients {
 
     pub fn add_as(&self, choice: IdChoice, origin: Origin, fd: i32, worker: usize) -> Arc<Client> {
         let mut by_id = self.by_id.write();
-        // A follower that has restarted uses its ids again.
+        // A restarted follower reuses client IDs, so the requested ID may already be taken.
         let id = choice.kept.filter(|id| !by_id.contains_key(id)).unwrap_or_else(|| {
             let first = choice.node.map_or(0, |node| node.0 << CLIENT_ID_BITS);
             ClientId(first + self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
@@ -533,12 +547,12 @@ impl Clients {
         self.by_id.read().get(&id).cloned()
     }
 
-    /// All connected clients, by number.
+    /// Returns all connected clients, ordered by ID.
     pub fn all(&self) -> Vec<Arc<Client>> {
         self.by_id.read().values().cloned().collect()
     }
 
-    /// Bytes of all clients, including those that have left.
+    /// Returns the total traffic of all clients, including those that have disconnected.
     pub fn traffic(&self) -> Traffic {
         let by_id = self.by_id.read();
         let mut sum = Traffic {
@@ -561,7 +575,8 @@ impl Clients {
         self.recent_buffers.lock().record(now, largest);
     }
 
-    /// Returns the largest buffers that any client has now, or had in the last seconds.
+    /// Returns the largest input and output buffer sizes of any client, now or within the last few
+    /// seconds.
     pub fn largest_recent_buffers(&self) -> BufferSizes {
         let recent = self.recent_buffers.lock().largest(clock::monotonic());
         self.by_id.read().values().map(|client| client.buffers()).fold(recent, BufferSizes::max)
@@ -572,7 +587,8 @@ impl Clients {
         &self.pause
     }
 
-    /// Marks clients as killed until the buffers of the others are within `limit`, and returns them.
+    /// Marks clients as killed until the remaining clients' buffers fit within `limit` bytes.
+    /// Returns the evicted clients.
     pub fn evict(&self, limit: usize) -> Vec<Arc<Client>> {
         self.eviction.choose(self, limit)
     }

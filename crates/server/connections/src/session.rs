@@ -1,7 +1,9 @@
-//! The state of a connection between commands. Each module has the operations on one part of it.
+//! The state that a connection keeps between commands. Each submodule implements the operations on
+//! one part of that state.
 //!
 //! # Invariant
-//! - An operation that changes what `CLIENT LIST` shows also updates the session's [`Client`].
+//! - An operation that changes anything shown by `CLIENT LIST` also updates the session's
+//!   [`Client`].
 
 pub mod detached;
 pub mod dump;
@@ -44,18 +46,18 @@ use crate::stats::Awaited;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LoginState {
-    /// The client has logged in, or need not.
+    /// The client has authenticated, or does not need to.
     Done,
     Needed,
 }
 
 pub struct Session {
     client: Arc<Client>,
-    /// The user that runs the commands.
+    /// The ACL user as which commands run.
     login: Login,
     login_state: LoginState,
     login_error: DelayedError,
-    /// When the client connected, or was reset.
+    /// The monotonic time at which the client connected or was logged out by `RESET`.
     since: Duration,
     sender: Sender,
     protocol: Protocol,
@@ -63,49 +65,52 @@ pub struct Session {
     database: Database,
     replies: ReplyMode,
     reads: ReadFrom,
-    /// Set between `MULTI` and `EXEC`.
+    /// The open transaction, between `MULTI` and `EXEC`.
     transaction: Option<Transaction>,
     watched: WatchedKeys,
-    /// Raised when a watched key is written to.
+    /// Set when a watched key is modified.
     watch_flag: WatchFlag,
-    /// What the client is sent without a request; `None` for nothing.
+    /// The session's subscription, tracking and monitoring state, or `None` if it receives no push
+    /// messages.
     receiver: Option<Box<Receiver>>,
-    /// Set while a transaction on another thread has the state of the session.
+    /// Set while the session's state is lent to a transaction running on another thread.
     loan: Option<loan::Loan>,
-    /// Set while a transaction runs that may change the session.
+    /// The state to restore on rollback, set while running a transaction that may modify the
+    /// session.
     savepoint: Option<Box<savepoint::Savepoint>>,
-    /// What `HIMPORT PREPARE` has prepared.
+    /// The fieldsets defined with `HIMPORT PREPARE`.
     fieldsets: Fieldsets,
-    /// What the client reads with `DUMPDATA`.
+    /// The dump that the client is reading with `DUMPDATA`.
     dump: Option<dump::SharedDump>,
-    /// The replacement that the client has begun by `REPLACEDATA`.
+    /// The dataset replacement that the client has started with `REPLACEDATA`.
     staging: Option<Arc<staging::Staging>>,
-    /// Whether its last requests have found a large collection, so that the next ones may, too.
+    /// Whether recent requests accessed a large collection, which hints that the next ones will
+    /// too.
     uses_elements: bool,
-    /// When the next request was read, if it is being retried.
+    /// If a request is being retried, the time at which it was originally read.
     read_at: Option<Duration>,
-    /// The request that is being forwarded.
+    /// Latency information for the request that is being forwarded to another node.
     forwarded: Option<Awaited>,
-    /// What its next command has waited for, in a cluster.
+    /// The cluster conditions that the next command has waited for so far.
     waiting: Waiting,
-    /// Set while its last command waits until a key is written.
+    /// Set while the client is blocked waiting for a key to be written.
     key_wait: Option<KeyWait>,
-    /// What the client has announced by `REPLCONF`.
+    /// The options that a replica has announced with `REPLCONF`.
     announced: Announced,
-    /// The host under which Sentinels reach the replica, if it has announced one.
+    /// The host at which Sentinels can reach the replica, if it has announced one.
     announced_host: Option<Box<str>>,
-    /// The snapshot or the stream of changes that the client receives: its last reply.
+    /// The snapshot or replication stream being sent to the client. No replies follow it.
     transfer: Option<Transfer>,
     tie: Tie,
-    /// On a follower: the tunnel to the leader, which serves the client from now on.
+    /// On a follower, the tunnel through which the leader now serves this client.
     tunnel: Option<Tunnel>,
-    /// On the leader: whether the client is connected to a follower.
+    /// On the leader, whether this client is tunneled through a follower.
     is_tunnelled: bool,
     /// Whether the client is the console, which does not follow `MOVED`.
     is_console: bool,
     /// Whether to close the connection after its last reply.
     closing: bool,
-    /// Whether a reply exceeded the output limit and was cut off. The connection is closed at once.
+    /// Whether a reply was dropped for exceeding the output limit, which closes the connection.
     overflows: bool,
 }
 
@@ -171,7 +176,7 @@ impl Session {
         self.database
     }
 
-    /// The replicas that may answer its reads.
+    /// Returns which replicas may serve this session's reads.
     #[inline]
     pub fn reads(&self) -> ReadFrom {
         self.reads
@@ -182,12 +187,12 @@ impl Session {
         self.is_console
     }
 
-    /// A fieldset that `HIMPORT PREPARE` has prepared.
+    /// Returns the fieldset that `HIMPORT PREPARE` defined under `name`.
     pub fn fieldset(&self, name: &[u8]) -> Option<&Fieldset> {
         self.fieldsets.get(name)
     }
 
-    /// The part that commands of the data types get.
+    /// Returns the part of the session that data type commands are allowed to access.
     #[inline]
     pub fn caller(&mut self) -> Caller<'_> {
         let tracking = self.tracking();
@@ -201,15 +206,16 @@ impl Session {
         }
     }
 
-    /// Serves the server itself.
+    /// Configures this as an internal session of the server, which needs no authentication.
     pub fn serve_server(&mut self) {
         self.sender = Sender::Server;
         self.login_state = LoginState::Done;
     }
 
-    /// Serves a request of the console, whose user has logged in earlier, or is about to.
+    /// Configures the session for a console request. `login` is `None` if the user has not logged
+    /// in yet.
     pub fn serve_console(&mut self, login: Option<(Login, Database)>) {
-        // The page must show a change that it has just made.
+        // Read from the leader so that the console always sees its own writes.
         (self.is_console, self.reads) = (true, ReadFrom::Leader);
         self.client.flags.note_cluster_support();
         self.client.set_names(|names| names.name = "console".to_owned());
@@ -219,8 +225,8 @@ impl Session {
         }
     }
 
-    /// Serves another node: `login` is the user of the client whose requests it forwards, or `None` for its own
-    /// requests.
+    /// Configures the session for requests from another node. `login` is the user of the client
+    /// whose requests are forwarded, or `None` for the node's own requests.
     pub fn serve_node(&mut self, login: Option<Login>, protocol: Protocol, database: Database) {
         self.sender = if login.is_some() { Sender::ForwardingNode } else { Sender::Node };
         self.client.flags.note_forwarded();
@@ -232,7 +238,7 @@ impl Session {
         self.select(database);
     }
 
-    /// Uses another database from the next command on.
+    /// Selects the database for subsequent commands.
     pub fn select(&mut self, database: Database) {
         self.database = database;
         self.client.database.store(database.0, Ordering::Relaxed);
@@ -243,7 +249,7 @@ impl Session {
         self.client.protocol.store(protocol.number() as u64, Ordering::Relaxed);
     }
 
-    /// Bytes of memory that the session keeps for the client between commands.
+    /// Returns the memory, in bytes, that the session holds between commands.
     #[inline]
     pub fn memory(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, Transaction::memory);
@@ -256,12 +262,13 @@ impl Session {
         queued + kept + lent + received + names + awaited + tunnelled
     }
 
-    /// Chooses the replicas that may answer its reads.
+    /// Sets which replicas may serve this session's reads.
     pub fn read_from(&mut self, replicas: ReadFrom) {
         self.reads = replicas;
     }
 
-    /// Evaluates no more requests, and closes the connection after its last reply. This is final.
+    /// Stops processing requests, and closes the connection after its last reply is sent. This
+    /// cannot be undone.
     #[inline]
     pub fn close(&mut self) {
         self.closing = true;
@@ -272,7 +279,8 @@ impl Session {
         self.closing
     }
 
-    /// `RESET`, after the caller has ended the transaction, the watch and the subscriptions.
+    /// Restores the session's defaults for `RESET`. The caller must first discard the transaction,
+    /// watched keys and subscriptions.
     pub fn reset(&mut self, default_login: Login) {
         self.log_out(default_login);
         self.speak(Protocol::Two);

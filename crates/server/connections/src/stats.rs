@@ -1,4 +1,4 @@
-//! Statistics of commands: recorded by each worker alone, added up on demand.
+//! Command statistics. Each worker records into its own counters, which are summed on demand.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,24 +27,25 @@ pub use waits::{Awaited, Kind};
 use busy_keys::{BusyKey, KeyCounters};
 use latency::SlowCommand;
 
-/// Maximum number of distinct error codes. A server has fewer, so more of them are made up by
-/// clients.
+/// Maximum number of distinct error codes that are tracked. The server itself uses fewer, so only
+/// client-generated codes can reach this limit.
 const MAX_CODES: usize = 128;
-/// Maximum length of an error code, in bytes. A script chooses any first word.
+/// Maximum length of an error code, in bytes. The limit is needed because a script can return
+/// arbitrary error text.
 const LONGEST_CODE: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct CommandStats {
-    /// Durations in nanoseconds.
+    /// Execution times in nanoseconds.
     nanos: Histogram,
-    /// Runs that answered with an error.
+    /// Number of calls that ran and replied with an error.
     failed: AtomicU64,
-    /// Requests that were not run.
+    /// Number of calls that were rejected before running.
     rejected: AtomicU64,
 }
 
 impl CommandStats {
-    /// Records a run. Only its worker may call this.
+    /// Records one call of the command. Only the worker that owns these statistics may call this.
     #[inline]
     pub fn ran(&self, took: Duration, outcome: Outcome) {
         self.nanos.record_unshared(took.as_nanos() as u64);
@@ -63,7 +64,7 @@ pub struct WorkerStats {
     commands: Vec<CommandStats>,
     /// How long clients waited for replies to reads, in nanoseconds.
     reads: Histogram,
-    /// The same for writes.
+    /// How long clients waited for replies to writes, in nanoseconds.
     writes: Histogram,
     unknown: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
@@ -75,48 +76,50 @@ pub struct WorkerStats {
     keys: Mutex<KeyCounters>,
 }
 
-/// Statistics of a command, to be recorded after its job.
+/// A command's statistics, which are recorded once its background job finishes.
 #[derive(Debug)]
 pub struct Unfinished {
     pub command: CommandId,
-    /// When the command began, by the monotonic clock.
+    /// The monotonic time at which the command started.
     pub began: Duration,
-    /// The request, if a client waits for its reply.
+    /// Timing information for measuring reply latency, if a client is waiting for the reply.
     pub awaited: Option<Awaited>,
-    /// The result so far.
+    /// Whether the command has succeeded so far.
     pub outcome: Outcome,
     /// The entry for `SLOWLOG`, if the command may appear there.
     pub slow: Option<SlowCommand>,
 }
 
-/// Totals of all commands.
+/// Server-wide totals across all commands and workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Commands that ran.
+    /// Number of commands executed.
     pub commands: u64,
-    /// Keys that reads found.
+    /// Number of key lookups by reads that found the key.
     pub hits: u64,
-    /// Keys that reads did not find.
+    /// Number of key lookups by reads that did not find the key.
     pub misses: u64,
-    /// Bytes that came from clients, and `replication_received`.
+    /// Total bytes received from clients, plus `replication_received`.
     pub received: u64,
-    /// Bytes that were sent to clients, and `replication_sent`.
+    /// Total bytes sent to clients, plus `replication_sent`.
     pub sent: u64,
-    /// Bytes that came from a source or from the leaders of shards.
+    /// Bytes received from a replication source or from shard leaders.
     pub replication_received: u64,
-    /// Bytes that were sent to replicas or to the followers of shards.
+    /// Bytes sent to replicas or to shard followers.
     pub replication_sent: u64,
-    /// Requests that waited for records from the disk.
+    /// Number of requests that had to wait for a disk read.
     pub disk_waits: u64,
 }
 
-/// The share of `requests` that did not wait for the disk. `None` without requests.
+/// Returns the fraction of `requests` that did not wait for the disk, or `None` if there were no
+/// requests.
 pub fn hit_ratio(requests: u64, disk_waits: u64) -> Option<f64> {
-    // A wait is counted when it begins, and a request when it is answered.
+    // Disk waits can briefly outnumber requests, because a request is only counted once it is
+    // answered.
     (requests > 0).then(|| requests.saturating_sub(disk_waits) as f64 / requests as f64)
 }
 
-/// Success or failure, for statistics.
+/// Whether a command succeeded or failed, as recorded in the statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Succeeded,
@@ -129,14 +132,15 @@ impl<T, E> From<&Result<T, E>> for Outcome {
     }
 }
 
-/// Adds to a counter. Only one thread may use this function on a counter.
+/// Adds to a counter without an atomic read-modify-write, which is only correct if a single thread
+/// updates it.
 #[inline]
 fn add_unshared(number: &AtomicU64, more: u64) {
     number.store(number.load(Ordering::Relaxed) + more, Ordering::Relaxed);
 }
 
 impl WorkerStats {
-    /// `commands` is how many commands there are.
+    /// Creates empty statistics for `commands` distinct commands.
     fn new(commands: usize) -> WorkerStats {
         WorkerStats {
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
@@ -153,19 +157,20 @@ impl WorkerStats {
         }
     }
 
-    /// Records a run. Only its worker may call this and the other functions that record.
+    /// Records one call of a command. Like the other recording methods, this may only be called by
+    /// the owning worker.
     #[inline]
     pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
         add_unshared(&self.ran, 1);
         self.command(id).ran(took, outcome);
     }
 
-    /// Records that a request waits for records from the disk.
+    /// Counts a request that has to wait for a disk read.
     pub fn waited_for_disk(&self) {
         add_unshared(&self.disk_waits, 1);
     }
 
-    /// Whether the keys of the current command are counted.
+    /// Returns whether the current command is sampled for hot key detection.
     #[inline]
     pub fn samples_command(&self) -> bool {
         busy_keys::is_sampled(self.ran.load(Ordering::Relaxed))
@@ -216,9 +221,11 @@ impl WorkerStats {
         self.unknown.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts an error by its code, the first word of its text. If that is no code, it counts as `ERR`.
+    /// Counts an error reply under its code, which is the first word of `text`, or under `ERR` if
+    /// that word is not a valid code.
     pub fn error(&self, text: &str) {
-        // Some errors of searches begin with a name that the client has chosen.
+        // Some search errors start with a client-chosen name, which must not be mistaken for an
+        // error code.
         let is_code = |word: &&str| !word.contains([':', '\r', '\n']);
         let end = text.bytes().chain([b' ']).take(LONGEST_CODE + 1).position(|byte| byte == b' ');
         let code = end.map(|end| &text[..end]).filter(is_code).unwrap_or("ERR");
@@ -230,14 +237,14 @@ impl WorkerStats {
         }
     }
 
-    /// Where reads count the keys that they find and miss.
+    /// Returns the counters for keyspace hits and misses.
     #[inline]
     pub fn lookups(&self) -> &Lookups {
         &self.lookups
     }
 }
 
-/// The counters of replication, which any thread may update.
+/// Replication counters, which any thread may update.
 #[derive(Debug, Default)]
 pub struct ReplicationStats {
     received: AtomicU64,
@@ -254,7 +261,7 @@ impl ReplicationStats {
         self.sent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Records that a command from a source or a file was answered with an error.
+    /// Counts a command from a replication source or a file that failed with an error.
     pub fn add_failed_command(&self) {
         self.failed_commands.fetch_add(1, Ordering::Relaxed);
     }
@@ -275,26 +282,26 @@ pub struct Stats {
     workers: Vec<WorkerStats>,
     replication: Arc<ReplicationStats>,
     sampler: Mutex<Sampler>,
-    /// Number of expired keys at the last reset.
+    /// The total number of expired keys when the statistics were last reset.
     expired_before: AtomicU64,
 }
 
-/// The totals of one command.
+/// The statistics of one command, summed over all workers.
 #[derive(Clone, Debug, Default)]
 pub struct CommandTotals {
     pub calls: u64,
     /// Total duration in nanoseconds.
     pub nanos: u64,
-    /// Runs that answered with an error.
+    /// Number of calls that ran and replied with an error.
     pub failed: u64,
-    /// Requests that were not run.
+    /// Number of calls that were rejected before running.
     pub rejected: u64,
     /// The buckets of the [`Histogram`] of durations in nanoseconds.
     pub buckets: Vec<u64>,
 }
 
 impl Stats {
-    /// `commands` is how many commands there are.
+    /// Creates empty statistics for `workers` workers and `commands` distinct commands.
     pub fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|_| WorkerStats::new(commands)).collect();
         Stats {
@@ -305,7 +312,8 @@ impl Stats {
         }
     }
 
-    /// The number under which scripts that run on threads of their own record their commands.
+    /// Returns the extra worker index under which scripts on dedicated threads record their
+    /// commands.
     pub fn of_scripts(&self) -> usize {
         self.workers.len() - 1
     }
@@ -337,19 +345,20 @@ impl Stats {
         totals
     }
 
-    /// How long clients waited for replies after their requests were read, in nanoseconds.
+    /// Returns a histogram of reply latencies in nanoseconds, measured from when each request was
+    /// read.
     pub fn waits(&self, kind: Kind) -> Histogram {
         let sum = Histogram::default();
         self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
         sum
     }
 
-    /// Number of answered requests that read or write data.
+    /// Returns the number of answered requests that read or write data.
     pub fn data_requests(&self) -> u64 {
         self.waits(Kind::Read).count() + self.waits(Kind::Write).count()
     }
 
-    /// The sampled keys since the last call. Each worker may have the same key.
+    /// Takes the keys sampled since the last call. The same key can appear once per worker.
     pub fn take_keys(&self) -> impl Iterator<Item = BusyKey> {
         self.workers.iter().flat_map(|worker| std::mem::take(&mut *worker.keys.lock()).into_keys())
     }
@@ -372,23 +381,24 @@ impl Stats {
         }
     }
 
-    /// Records the current totals, to compute rates. Called several times a second.
+    /// Samples the current totals for computing rates. Called several times per second.
     pub fn sample(&self, now: Duration) {
         let counts = self.counts();
         self.sampler.lock().add(now, counts);
     }
 
-    /// Rates of the last moments.
+    /// Returns the per-second rates over the most recent samples.
     pub fn rates(&self) -> Rates {
         self.sampler.lock().rates()
     }
 
-    /// Number of keys that have expired since the last reset; `all` is the total.
+    /// Returns the number of keys that have expired since the last reset, given the lifetime total
+    /// `all`.
     pub fn expired(&self, all: u64) -> u64 {
         all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
     }
 
-    /// Requests for commands that are not known.
+    /// Returns the number of requests for unknown commands.
     pub fn unknown(&self) -> u64 {
         self.workers.iter().map(|worker| worker.unknown.load(Ordering::Relaxed)).sum()
     }

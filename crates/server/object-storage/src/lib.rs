@@ -1,8 +1,15 @@
-//! [`Storage`] in S3, Google Cloud Storage, Azure or a directory. Each call blocks.
+//! A blocking implementation of [`Storage`] for S3, Google Cloud Storage, Azure and local
+//! directories.
 //!
-//! Credentials come only from the environment or the platform, never from the URL.
+//! The URL scheme (`s3`, `gs`, `az` or `file`) selects the backend. Requests run on a private async
+//! runtime while the caller blocks. Failed cloud requests are retried, and every request can be
+//! cancelled, so unresponsive storage does not hold up shutdown.
 //!
-//! This is a crate and no feature of `archive`: Cargo would switch a feature on for the command line, too.
+//! Credentials come only from the environment or the platform, never from the URL, and are redacted
+//! from error messages.
+//!
+//! This is a separate crate rather than a feature of the backup crate, because Cargo's feature
+//! unification would enable such a feature for the CLI as well.
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
 use std::pin::pin;
@@ -19,14 +26,14 @@ use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 use url::Url;
 
-/// The options that a URL may have. None is a credential.
+/// The query parameters allowed in a storage URL. None of them carries a credential.
 const OPTIONS: [&str; 5] =
     ["endpoint", "region", "allow_http", "virtual_hosted_style_request", "timeout"];
-/// Delays before the repetitions of a failed request.
+/// How long to wait before each successive retry of a failed request.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
-/// Interval at which a request checks whether it is cancelled.
+/// How often an in-flight request checks for cancellation.
 const TICK: Duration = Duration::from_millis(100);
-/// Maximum number of characters of an error.
+/// Error messages are truncated to this many characters.
 const ERROR_LENGTH: usize = 600;
 
 enum Backend {
@@ -36,7 +43,7 @@ enum Backend {
 
 pub struct ObjectStorage {
     backend: Backend,
-    /// `None` only while it is dropped.
+    /// The runtime that drives requests. It is `None` only during `drop`.
     runtime: Option<Runtime>,
     is_cancelled: Box<dyn Fn(Duration) -> bool + Send + Sync>,
 }
@@ -50,7 +57,8 @@ impl ObjectStorage {
     ) -> Result<ObjectStorage> {
         let url = parse(url)?;
         check_options(&url, variables())?;
-        // It fails only if a provider is installed.
+        // The error can be ignored, because it only means that a crypto provider is already
+        // installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backend = match url.to_file_path() {
             Ok(path) if url.scheme() == "file" && path.is_dir() => {
@@ -65,7 +73,7 @@ impl ObjectStorage {
         Ok(ObjectStorage { backend, runtime: Some(runtime), is_cancelled: Box::new(is_cancelled) })
     }
 
-    /// The result of a request; `None` if its object does not exist.
+    /// Runs a request, retrying on failure. Returns `None` if the requested object does not exist.
     fn run<T, F>(&self, request: impl Fn() -> F) -> Result<Option<T>>
     where
         F: Future<Output = object_store::Result<T>>,
@@ -84,7 +92,8 @@ impl ObjectStorage {
         self.wait(repeated)
     }
 
-    /// Uses another thread, as a network file system may hang.
+    /// Runs a directory operation on another thread, so that it can be cancelled if a network file
+    /// system hangs.
     fn access<T: Send + 'static>(
         &self,
         directory: &Directory,
@@ -115,7 +124,8 @@ impl ObjectStorage {
 
 impl Drop for ObjectStorage {
     fn drop(&mut self) {
-        // A name lookup or a network file system may hang.
+        // Do not wait for the runtime's threads, which may be stuck in a DNS lookup or on a network
+        // file system.
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
@@ -168,7 +178,8 @@ fn no_bucket() -> Error {
     Error::Storage("the bucket does not exist".to_owned())
 }
 
-/// Errors never quote the URL, which may contain a credential by mistake.
+/// Parses and validates a storage URL. Errors never quote the URL, because it may contain a
+/// credential by mistake.
 fn parse(text: &str) -> Result<Url> {
     let url =
         Url::parse(text).ok().filter(|url| ["s3", "gs", "az", "file"].contains(&url.scheme()));
@@ -193,7 +204,8 @@ fn parse(text: &str) -> Result<Url> {
     Ok(url)
 }
 
-/// Refuses options and variables on which the library would panic in its first request.
+/// Rejects URL options and environment variables that would make `object_store` panic on its first
+/// request.
 fn check_options(url: &Url, variables: impl Iterator<Item = (String, String)>) -> Result<()> {
     let prefix = match url.scheme() {
         "s3" => "AWS_",
@@ -231,7 +243,8 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
     let prefix = Path::from_url_path(url.path())?;
     let bucket = url.host_str().unwrap_or_default();
-    // The library would log the errors that it retries, with what the provider has put into them.
+    // Disable the retries built into `object_store`, because it would log each retried error
+    // together with the provider's unredacted response.
     let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     macro_rules! with_options {
         ($builder:expr) => {{
@@ -250,7 +263,7 @@ fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
 }
 
 fn describe(error: &object_store::Error) -> String {
-    // The text of the error lacks causes such as "connection refused".
+    // Append the root cause, such as "connection refused", because the top-level message omits it.
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let text = error.to_string();
     match causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
@@ -259,8 +272,8 @@ fn describe(error: &object_store::Error) -> String {
     }
 }
 
-/// An error without credentials: those of the environment, queries of URLs, and all of a provider's reply
-/// but its code.
+/// Removes possible credentials from an error message: secrets from the environment, URL query
+/// strings, and everything in the provider's response except its error code.
 fn redact(text: &str, variables: impl Iterator<Item = (String, String)>) -> String {
     let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
     let before_reply = text.split(['<', '{']).next().unwrap_or_default();

@@ -1,31 +1,35 @@
-//! The memory limit of the process's control group, in versions 1 and 2. A container has one.
+//! Reads the memory limit of the process's control group (cgroup v1 or v2), which is how containers
+//! are limited.
 
 use std::path::{Path, PathBuf};
 
 use crate::system::read;
 
-/// Version 1 reports a number near 2⁶³ if there is no limit.
+/// Limits of this size or more mean "unlimited", for which cgroup v1 reports a number near 2⁶³.
 const UNLIMITED: u64 = 1 << 62;
 
-/// The memory of the group that has the lowest limit, in bytes.
+/// The memory limit and usage of the most restrictive cgroup that contains this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupMemory {
-    /// The page cache counts against it, too.
+    /// The cgroup's memory limit in bytes. The page cache also counts against it.
     pub limit: u64,
-    /// What the processes of the group use besides the page cache.
+    /// Bytes used by the processes in the cgroup, excluding the page cache.
     pub used: u64,
 }
 
-/// `None` if no group limits the memory of this process.
+/// Returns the memory limit and usage of this process's cgroup, or `None` if no cgroup limits its
+/// memory.
 pub fn memory() -> Option<GroupMemory> {
     memory_in(&read("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup"))
 }
 
-/// `groups` has a line `number:controllers:path` for each hierarchy below `mounts`.
+/// Finds the cgroup with the lowest memory limit. `groups` contains a `number:controllers:path`
+/// line for each hierarchy mounted under `mounts`.
 fn memory_in(groups: &str, mounts: &Path) -> Option<GroupMemory> {
     let of_line = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        // A container often has its own group at the mount, but the path that it has outside.
+        // Check every ancestor, because a container often has its own cgroup at the mount point
+        // while the reported path is the one on the host.
         let folders = |mount: PathBuf| {
             let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
             ancestors.map(move |ancestor| mount.join(ancestor))
@@ -47,7 +51,8 @@ fn version_1(folder: &Path) -> Option<GroupMemory> {
     Some(GroupMemory { limit, used: sum(folder, &["total_rss", "total_shmem"]) })
 }
 
-/// Above `memory.high`, the group is slowed down until it has freed memory.
+/// Reads the limit and usage of a v2 cgroup. `memory.high` counts as a limit, because a group that
+/// exceeds it is throttled until it frees memory.
 fn version_2(folder: &Path) -> Option<GroupMemory> {
     let limit = ["memory.max", "memory.high"].iter().filter_map(|it| limit(folder, it)).min()?;
     Some(GroupMemory { limit, used: sum(folder, &["anon", "shmem"]) })
@@ -58,7 +63,7 @@ fn limit(folder: &Path, file: &str) -> Option<u64> {
     limit.filter(|limit| *limit < UNLIMITED)
 }
 
-/// The sum of some lines of the group's statistics.
+/// Returns the sum of the named counters in the cgroup's `memory.stat`.
 fn sum(folder: &Path, names: &[&str]) -> u64 {
     let text = folder.join("memory.stat").to_str().and_then(read).unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.split_once(' '));

@@ -1,6 +1,8 @@
-//! Logs the signal by which the process crashes, as after a stack overflow or a failed allocation.
+//! Logs the fatal signal when the process crashes, for example after a stack overflow or a failed
+//! allocation.
 //!
-//! A handler must neither lock nor allocate, so its lines are prepared and have no timestamp.
+//! A signal handler must neither lock nor allocate, so the log lines are formatted in advance and
+//! carry no timestamp.
 
 use std::ffi::{CString, c_int};
 use std::io;
@@ -17,7 +19,8 @@ const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGILL, "SIGILL"),
 ];
 
-/// Seconds after which a crashed process ends even if the write of its last line is still blocked.
+/// Seconds after which a crashed process exits even if it is still blocked writing its final log
+/// line.
 const WRITE_TIMEOUT_SECONDS: u32 = 2;
 
 struct Prepared {
@@ -27,11 +30,12 @@ struct Prepared {
 
 static PREPARED: OnceLock<Prepared> = OnceLock::new();
 
-/// From now on, a crash is logged. Only binaries call this, and before they open a store: the
-/// engine handles `SIGBUS` of its files, and passes on the others.
+/// Installs signal handlers that log a crash. Only binaries should call this, and they must do so
+/// before opening a store, because the engine handles `SIGBUS` for its own files and forwards other
+/// faults to the previous handler.
 ///
 /// # Errors
-/// Of the operating system.
+/// Fails if the operating system refuses to install a handler.
 pub fn log_crashes(config: &Config) -> io::Result<()> {
     let logfile = config.logfile.as_ref().map(|path| CString::new(path.as_os_str().as_bytes()));
     let lines = SIGNALS.map(|(signal, name)| {
@@ -43,12 +47,13 @@ pub fn log_crashes(config: &Config) -> io::Result<()> {
             }
         }
     });
-    // A process has one log.
+    // A process has only one log, so a repeated call keeps the first configuration.
     let _ = PREPARED.set(Prepared { logfile: logfile.transpose()?, lines });
-    // SAFETY: the struct is plain data, and all zeros are no flags and an empty mask.
+    // SAFETY: `sigaction` is plain data, and the all-zero value means no flags and an empty signal
+    // mask.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = on_crash as extern "C" fn(c_int) as libc::sighandler_t;
-    // The stack of the thread may be full.
+    // Run the handler on the alternate stack, because the thread's own stack may have overflowed.
     action.sa_flags = libc::SA_ONSTACK;
     for (signal, _) in SIGNALS {
         // SAFETY: `action` is initialised, and its handler is async-signal-safe.
@@ -64,26 +69,29 @@ extern "C" fn on_crash(signal: c_int) {
         && let Some((_, line)) = lines.iter().find(|(known, _)| *known == signal)
     {
         crate::logging::flush();
-        // The first process of a container ignores signals for which it has no handler.
-        // SAFETY: `signal` is async-signal-safe, and so is the handler.
+        // `SIGALRM` needs a handler, because PID 1 in a container ignores signals that have none.
+        //
+        // SAFETY: both `signal` and the handler are async-signal-safe.
         unsafe {
             libc::signal(libc::SIGALRM, on_timeout as extern "C" fn(c_int) as libc::sighandler_t)
         };
         // SAFETY: `alarm` has no preconditions, and is async-signal-safe.
         unsafe { libc::alarm(WRITE_TIMEOUT_SECONDS) };
         let file = logfile.as_ref().map(|path| {
-            // SAFETY: the path ends with a zero.
+            // SAFETY: `path` is a NUL-terminated string.
             unsafe { libc::open(path.as_ptr(), libc::O_WRONLY | libc::O_APPEND) }
         });
         let file = file.filter(|file| *file >= 0).unwrap_or(libc::STDERR_FILENO);
-        // SAFETY: the line has this length.
+        // SAFETY: the pointer is valid for reads of `line.len()` bytes.
         unsafe { libc::write(file, line.as_ptr().cast(), line.len()) };
     }
-    // Ends the process by this signal, with a core dump if those are on.
+    // Terminate the process with the original signal, which produces a core dump if they are
+    // enabled.
     let _ = signal_hook::low_level::emulate_default_handler(signal);
 }
 
-/// Ends a crashed process whose last line cannot be written, with the exit code of a shell for `SIGABRT`.
+/// Terminates a crashed process that cannot write its final log line, using the exit code that a
+/// shell reports for `SIGABRT`.
 extern "C" fn on_timeout(_: c_int) {
     signal_hook::low_level::exit(128 + libc::SIGABRT);
 }

@@ -1,16 +1,17 @@
-//! Limits the free memory that the allocator keeps.
+//! Limits how much freed memory the allocator retains.
 //!
-//! glibc has up to eight arenas for each CPU. After the process frees a large block, each arena may
-//! keep up to 64 MiB at its end, which `malloc_trim` does not return. In a container of 256 MB, fifteen
-//! arenas kept 61 MB after a backup and a snapshot.
+//! glibc uses up to eight arenas per CPU. Once the process has freed a large block, each arena may
+//! retain up to 64 MiB at its top, which `malloc_trim` does not release. In a 256 MB container,
+//! fifteen arenas retained 61 MB after a backup and a snapshot.
 
-/// Each arena may keep 1/n of the usable memory.
+/// Each arena may retain the usable memory divided by this number.
 const SHARE: u64 = 256;
 const LEAST: u64 = 1 << 20;
-/// The limit of glibc itself.
+/// glibc's own limit on the free memory that an arena retains, in bytes.
 const MOST: u64 = 64 << 20;
 
-/// Adapts the allocator to a process with `usable_memory` bytes.
+/// Limits the freed memory that the allocator retains, in proportion to the `usable_memory` of the
+/// process in bytes.
 pub fn limit_free_memory(usable_memory: u64) {
     let kept = (usable_memory / SHARE).max(LEAST);
     if kept < MOST {
@@ -20,15 +21,15 @@ pub fn limit_free_memory(usable_memory: u64) {
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn keep_at_most(bytes: libc::c_int) {
-    // A block above the second threshold gets a mapping of its own. By default, too, it is half of
-    // the first.
+    // Blocks above the mmap threshold get their own mapping. Keep it at half the trim threshold, as
+    // glibc does by default.
     for (option, value) in [(libc::M_TRIM_THRESHOLD, bytes), (libc::M_MMAP_THRESHOLD, bytes / 2)] {
-        // SAFETY: the function takes no pointer. The allocator is correct with any thresholds, and
-        // changes these two itself while other threads run.
+        // SAFETY: `mallopt` takes no pointers. The allocator works correctly with any thresholds,
+        // and adjusts these two itself while other threads are running.
         unsafe { libc::mallopt(option, value) };
     }
 }
 
-/// Does nothing, because only glibc has these thresholds.
+/// Does nothing, because the trim and mmap thresholds are specific to glibc.
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 fn keep_at_most(_: libc::c_int) {}

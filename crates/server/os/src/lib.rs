@@ -1,5 +1,11 @@
-//! The process of a server, as the operating system sees it: its resources, signals, crashes and log,
-//! and the service manager. It knows no clients and no keys.
+//! Operating system integration for the server process.
+//!
+//! This crate reports the resources available to the process, including the memory limit of its
+//! container. It also handles signals, panics and crashes, writes the process log, and notifies the
+//! service manager. Log lines and notifications are sent by background threads, so that a full pipe
+//! or socket cannot stall a thread that serves clients.
+//!
+//! The crate deals only with the process and knows nothing about clients or keys.
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 

@@ -1,16 +1,17 @@
-//! The log of the process on the console or in a file, as text or as JSON.
+//! Writes the process log to the console or a file, as text or JSON.
 //!
 //! ```text
 //!  tracing ─▶ level, which can be changed ─▶ text | JSON ─▶ escaped ─▶ queue ─▶ the console, or `logfile`
 //! ```
 //!
-//! Clients choose some of the text: names, addresses, messages of scripts. So all control characters are
-//! escaped at the end, whatever they are in. Each event is one line.
+//! Clients control some of the logged text, such as names, addresses and script messages. Control
+//! characters are therefore escaped after formatting, whichever field they appear in, so that each
+//! event is exactly one line.
 //!
-//! Logging never blocks, because a thread of its own does the writing. A process must therefore
+//! Logging never blocks, because a dedicated thread does the writing. A process must therefore
 //! [`flush`] the log before it exits.
 //!
-//! Only binaries call `init`: a process has one log.
+//! A process has only one log, so only binaries call `init`.
 
 mod queue;
 pub mod rate_limit;
@@ -32,15 +33,17 @@ use tracing_subscriber::{Registry, fmt, reload};
 
 pub use self::queue::{dropped_lines, flush, print_in_order};
 
-/// The prefix of the targets of all Aryavarth crates.
+/// The prefix shared by the tracing targets of all Aryavarth crates.
 const OURS: &str = "aryavarth";
-/// The target of the lines that say who did what. They are logged at any level.
+/// The tracing target for audit events, which record who did what. They are logged regardless of
+/// the log level.
 pub const AUDIT: &str = "aryavarth::audit";
 
-/// Where the log goes without a `logfile`.
+/// The stream that receives the log when no `logfile` is configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Console {
-    /// As Redis does. The programs that start it read its standard output.
+    /// Standard output, which is where Redis logs and where programs that launch Redis expect its
+    /// log.
     Stdout,
     Stderr,
 }
@@ -61,17 +64,17 @@ impl Console {
     }
 }
 
-/// Changes the level of the log.
+/// A handle for changing the log level at runtime.
 #[derive(Clone, Debug)]
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
 }
 
-/// Starts the log of this process. If it has one already, that one stays, and the returned handle
-/// has no effect.
+/// Initializes logging for this process. If logging is already initialized, it is left unchanged
+/// and the returned handle has no effect.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the log writer thread cannot be spawned.
 pub fn init(config: &Config, console: Console) -> io::Result<Logging> {
     queue::start()?;
     let (filter, handle) = reload::Layer::new(filter(config.log_level));
@@ -86,12 +89,12 @@ pub fn init(config: &Config, console: Console) -> io::Result<Logging> {
         }
         LogFormat::Json => lines.json().flatten_event(true).with_ansi(false).boxed(),
     };
-    // Fails only if there is a log already.
+    // This fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
     Ok(Logging { filter: handle })
 }
 
-/// Passes each line to the [`queue`].
+/// A writer that hands each log line to the background [`queue`].
 #[derive(Clone)]
 struct QueuedWriter {
     logfile: Option<Arc<Path>>,
@@ -122,16 +125,16 @@ impl Write for QueuedWriter {
     }
 }
 
-/// Opens the log file. It is created if it does not exist.
+/// Opens the log file for appending, creating it if necessary.
 ///
 /// # Errors
-/// Of the operating system.
+/// Returns the I/O error if the file cannot be opened or created.
 #[expect(clippy::disallowed_methods, reason = "the log is no part of the store")]
 pub fn open_log(path: &Path) -> io::Result<std::fs::File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
-/// Escapes control characters. Each call of `write` must have a whole event.
+/// A writer that escapes control characters. Each call to `write` must pass one complete event.
 struct Escaping<W>(W);
 
 impl<W: Write> Write for Escaping<W> {
@@ -146,7 +149,8 @@ impl<W: Write> Write for Escaping<W> {
     }
 }
 
-/// An event in which only its last character can end a line. Colors remain.
+/// Escapes the control characters in a log event, except for the trailing newline and color
+/// sequences.
 fn escape(event: &str) -> Cow<'_, str> {
     let (text, end) = event.strip_suffix('\n').map_or((event, ""), |text| (text, "\n"));
     if !text.chars().any(is_unsafe) {
@@ -157,7 +161,7 @@ fn escape(event: &str) -> Cow<'_, str> {
         if !is_unsafe(character) || is_color(&text[position..]) {
             escaped.push(character);
         } else {
-            // Also valid in JSON.
+            // This escape syntax is also valid in JSON.
             write!(escaped, "\\u{:04x}", u32::from(character)).expect("a string takes everything");
         }
     }
@@ -165,13 +169,13 @@ fn escape(event: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// Whether a character can end a line, control a terminal, or change the order of the text.
+/// Returns whether a character can break a line, control a terminal, or change the text direction.
 fn is_unsafe(character: char) -> bool {
     (character.is_control() && character != '\t')
         || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Whether a text begins with a sequence that only changes the color.
+/// Returns whether `text` starts with an ANSI escape sequence that only changes the color.
 fn is_color(text: &str) -> bool {
     let Some(codes) = text.strip_prefix("\x1b[") else { return false };
     codes.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';').starts_with('m')
@@ -179,12 +183,13 @@ fn is_color(text: &str) -> bool {
 
 impl Logging {
     pub fn set_level(&self, level: LogLevel) {
-        // Fails only if the log is gone.
+        // Reloading fails only if the subscriber has been dropped.
         let _ = self.filter.reload(filter(level));
     }
 }
 
-/// Our own events from `level` on, all audit lines, and warnings of other crates.
+/// Builds a filter that passes our own events at `level` or above, all audit events, and warnings
+/// from other crates.
 fn filter(level: LogLevel) -> Targets {
     let ours = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -205,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// Where the log of a test goes.
+    /// An in-memory buffer that captures a test's log output.
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);
 

@@ -1,7 +1,9 @@
-//! Ends the process when a thread panics, unless that happens in [contained](aryavarth_base::containment) work.
+//! Terminates the process when a thread panics outside [contained](aryavarth_base::containment)
+//! work.
 //!
-//! A server that lacks a thread looks alive and is not: connections hang, shards have no leader, or
-//! writes are never synced. Acknowledged writes are on disk, so a restart is the fastest recovery.
+//! A server that has lost a thread looks alive but does not work: connections hang, shards have no
+//! leader, or writes are never synced. Acknowledged writes are already on disk, so restarting is
+//! the fastest way to recover.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
@@ -10,15 +12,16 @@ use std::time::Duration;
 
 use aryavarth_base::containment::{Report, note_panic};
 
-/// Maximum time for logging the panic: the thread may hold a lock that logging needs.
+/// Time limit for logging a fatal panic, in case the panicking thread holds a lock that logging
+/// needs.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum characters of the message of a panic in the log. It may quote a client's input.
+/// Maximum number of characters logged from a panic message, which may quote client input.
 const LONGEST_MESSAGE: usize = 2000;
 
-/// From now on, a panic in any thread is logged. Unless it is contained, it ends the process with
-/// this exit code.
+/// Installs a panic hook that logs panics on any thread and, unless they are contained, exits with
+/// `exit_code`.
 ///
-/// Only binaries call this: a library must not end its host.
+/// Only binaries should call this, because a library must not terminate its host process.
 pub fn end_process_on_panic(exit_code: i32) {
     std::panic::set_hook(Box::new(move |panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -31,7 +34,7 @@ pub fn end_process_on_panic(exit_code: i32) {
             thread::sleep(TIMEOUT);
             std::process::exit(exit_code);
         });
-        // A full queue would drop the one line that explains the exit.
+        // Flush first, because a full queue would drop the one line that explains the exit.
         crate::logging::flush();
         log(panic, &place, None);
         crate::logging::flush();
@@ -39,7 +42,8 @@ pub fn end_process_on_panic(exit_code: i32) {
     }));
 }
 
-/// `times` counts the contained panics at this place. It is `None` if the process ends.
+/// Logs a panic. `times` is the number of contained panics at this source location, or `None` for a
+/// fatal panic.
 fn log(panic: &PanicHookInfo<'_>, place: &str, times: Option<u64>) {
     let thread = thread::current();
     let thread = thread.name().unwrap_or("unnamed");
@@ -55,7 +59,7 @@ fn log(panic: &PanicHookInfo<'_>, place: &str, times: Option<u64>) {
         times,
         "thread panicked, {effect}: this is a bug, please report it"
     );
-    // RUST_BACKTRACE asks for it. It may take long.
+    // Capturing a backtrace can be slow, and happens only if `RUST_BACKTRACE` enables it.
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         tracing::error!(%backtrace, "thread panicked");

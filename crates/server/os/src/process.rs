@@ -1,4 +1,5 @@
-//! Resources of the process: open files, memory, CPU time. Mostly 0 where `/proc` is missing.
+//! Reports the process's use of file descriptors, memory and CPU time. Most values are 0 on systems
+//! without `/proc`.
 
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::system::{self, kibibytes, read};
 
-/// Files besides client connections: segments of the log, listeners, event loops and others.
+/// File descriptors reserved for everything other than client connections, such as log segments,
+/// listeners and event loops.
 pub const RESERVED_FILES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Total of all CPUs.
+    /// CPU time used by the process, summed over all CPUs.
     pub cpu: CpuTime,
     /// Resident memory in bytes.
     pub resident: u64,
@@ -24,7 +26,7 @@ pub struct Usage {
     pub most_files: u64,
 }
 
-/// Lowers `maxclients` and `sentinel-maxclients` to what the limit of open files allows.
+/// Lowers `maxclients` and `sentinel-maxclients` if necessary to fit within the open file limit.
 pub fn fit_clients(config: &mut Config) {
     let sentinel = u64::from(config.sentinel_connections());
     let wanted = u64::from(config.maxclients) + sentinel;
@@ -48,8 +50,8 @@ pub fn fit_clients(config: &mut Config) {
     }
 }
 
-/// Raises the limit of open files for this many clients, as far as possible. Returns how many
-/// clients it allows.
+/// Tries to raise the open file limit enough for `clients` connections. Returns the number of
+/// clients that the resulting limit allows.
 pub fn make_room(clients: u64) -> u64 {
     let wanted = clients.saturating_add(RESERVED_FILES);
     let limit = getrlimit(Resource::Nofile);
@@ -59,7 +61,7 @@ pub fn make_room(clients: u64) -> u64 {
     if current < wanted {
         let raised = Rlimit { current: Some(wanted), maximum: Some(reachable.max(wanted)) };
         let keeping = Rlimit { current: Some(wanted.min(reachable)), maximum: most };
-        // Only a privileged process may raise the maximum.
+        // Only a privileged process may raise the hard limit.
         let raised =
             setrlimit(Resource::Nofile, if wanted <= reachable { keeping } else { raised });
         if raised.is_err() && setrlimit(Resource::Nofile, keeping).is_err() {
@@ -70,7 +72,8 @@ pub fn make_room(clients: u64) -> u64 {
     clients.min(allowed.saturating_sub(RESERVED_FILES).max(1))
 }
 
-/// Values that the operating system does not provide are 0.
+/// Returns the current resource usage of the process. Values that the operating system does not
+/// provide are 0.
 pub fn usage() -> Usage {
     let pages = memory_pages().unwrap_or_default();
     let page = rustix::param::page_size() as u64;
@@ -85,42 +88,44 @@ pub fn usage() -> Usage {
 
 #[cfg(target_os = "linux")]
 fn thread_usage() -> libc::rusage {
-    // SAFETY: the struct has only integers.
+    // SAFETY: `rusage` contains only integers, so the all-zero value is valid.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: the pointer is valid for the write. With these arguments, the call cannot fail.
     unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
     usage
 }
 
-/// Blocks that this thread has read from devices. Major page faults are no substitute: each new page
-/// of the log counts as one.
+/// Returns the number of blocks that this thread has read from storage devices. Major page faults
+/// cannot be used instead, because every new page of the log counts as one.
 #[cfg(target_os = "linux")]
 pub fn thread_blocks_read() -> Option<u64> {
     thread_usage().ru_inblock.try_into().ok()
 }
 
-/// `None`: only Linux counts the reads of a thread.
+/// Returns `None`, because only Linux counts block reads per thread.
 #[cfg(not(target_os = "linux"))]
 pub fn thread_blocks_read() -> Option<u64> {
     None
 }
 
-/// The CPU time of this thread outside of the kernel, so without that of page faults and reads.
+/// Returns this thread's user-mode CPU time, which excludes kernel time spent on page faults and
+/// reads.
 #[cfg(target_os = "linux")]
 pub fn thread_user_time() -> Duration {
     let usage = thread_usage();
     Duration::new(usage.ru_utime.tv_sec as u64, usage.ru_utime.tv_usec as u32 * 1000)
 }
 
-/// All CPU time of this thread: only Linux reports its parts.
+/// Returns this thread's total CPU time, because only Linux reports its user time separately.
 #[cfg(not(target_os = "linux"))]
 pub fn thread_user_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Bytes of memory that the process can use for its own data, according to the hardware, the control
-/// group and `ulimit -v`. The latter also counts what stacks and the allocator reserve, so only half of it remains.
+/// Returns the bytes of memory that the process can use for its own data, as limited by the
+/// hardware, the cgroup and `ulimit -v`. Only half of `ulimit -v` is considered usable, because it
+/// also covers address space reserved by stacks and the allocator.
 pub fn usable_memory() -> u64 {
     let addresses = address_space().map(|limit| limit / 2);
     let group = crate::control_group::memory().map(|group| group.limit);
@@ -128,22 +133,22 @@ pub fn usable_memory() -> u64 {
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
 }
 
-/// Bytes that the process could still take, if it gave up the page cache. `None` if the operating system
-/// does not report that.
+/// Returns how many more bytes the process could allocate if the page cache were reclaimed, or
+/// `None` if the operating system does not report this.
 pub fn memory_left() -> Option<u64> {
-    // A large mapped log needs many page tables, which count against the group's limit.
+    // A large memory-mapped log needs many page tables, which count against the cgroup's limit.
     let tables = || kibibytes("/proc/self/status", "VmPTE:");
     let group = crate::control_group::memory();
     let in_group = group.map(|group| group.limit.saturating_sub(group.used + tables()));
     in_group.into_iter().chain(system::available_memory()).min()
 }
 
-/// The limit of `ulimit -v` in bytes, if there is one.
+/// Returns the address space limit (`ulimit -v`) in bytes, if one is set.
 pub fn address_space() -> Option<u64> {
     getrlimit(Resource::As).current
 }
 
-/// In bytes.
+/// Returns the resident set size of the process in bytes.
 pub fn resident_memory() -> u64 {
     memory_pages().unwrap_or_default().1 * rustix::param::page_size() as u64
 }
@@ -153,22 +158,23 @@ pub fn anonymous_memory() -> u64 {
     kibibytes("/proc/self/status", "RssAnon:")
 }
 
-/// Resident bytes of mapped files, mostly of the log. The operating system frees them when it needs
-/// memory.
+/// Returns the resident bytes of memory-mapped files, mostly the log. The operating system reclaims
+/// these pages under memory pressure.
 pub fn mapped_files() -> u64 {
     kibibytes("/proc/self/status", "RssFile:")
 }
 
-/// Resident bytes that the operating system cannot take back: all but the [`mapped_files`].
+/// Returns the resident bytes that the operating system cannot reclaim, which is everything except
+/// [`mapped_files`].
 pub fn needed_memory() -> u64 {
     resident_memory().saturating_sub(mapped_files())
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CpuTime {
-    /// In user mode.
+    /// CPU time spent in user mode.
     pub user: Duration,
-    /// In the kernel.
+    /// CPU time spent in the kernel.
     pub system: Duration,
 }
 
@@ -194,7 +200,7 @@ fn parse_cpu_time(text: &str, ticks_per_second: u64) -> Option<CpuTime> {
     Some(CpuTime { user: next()?, system: next()? })
 }
 
-/// Virtual and resident pages.
+/// Returns the virtual and resident sizes of the process, in pages.
 fn memory_pages() -> Option<(u64, u64)> {
     let text = read("/proc/self/statm")?;
     let mut numbers = text.split(' ').map(str::parse);
@@ -203,11 +209,11 @@ fn memory_pages() -> Option<(u64, u64)> {
 
 #[expect(clippy::disallowed_methods, reason = "`/proc` is no part of the store")]
 fn open_files() -> u64 {
-    // The directory is open itself while it is read.
+    // Subtract the descriptor that is used to read the directory itself.
     std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count().saturating_sub(1) as u64)
 }
 
-/// The CPU time that this thread has used. Each call is a system call.
+/// Returns the CPU time used by this thread. Each call makes a system call.
 pub fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

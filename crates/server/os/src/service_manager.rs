@@ -1,6 +1,7 @@
-//! Notifies the service manager of the server's state: `sd_notify(3)`.
+//! Reports the server's state to the service manager using the `sd_notify(3)` protocol.
 //!
-//! Sending blocks while the manager's socket is full, so a thread of its own does it.
+//! Sending blocks while the manager's socket is full, so notifications are sent from a dedicated
+//! thread.
 
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
@@ -13,12 +14,12 @@ use rustix::time::{ClockId, clock_gettime};
 const QUEUE_LENGTH: usize = 64;
 /// How long [`notify`] waits for its notification to be sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of keep-alives within the timeout of the manager's watchdog.
+/// Number of keep-alives sent per watchdog timeout period of the service manager.
 const KEEP_ALIVES_PER_TIMEOUT: u32 = 4;
 
 struct Notification {
     states: Vec<NotifyState>,
-    /// Dropped once the notification is sent.
+    /// Dropped once the notification has been sent, which wakes the waiting caller.
     _sent: Sender<()>,
 }
 
@@ -49,11 +50,13 @@ fn send_all(notifications: Receiver<Notification>) {
     }
 }
 
-/// Queues a notification. The returned channel is closed once it is sent or dropped.
+/// Queues a notification. The returned channel closes once the notification has been sent or
+/// discarded.
 fn enqueue(states: Vec<NotifyState>) -> Receiver<()> {
     let (sent, closed) = mpsc::channel();
     if let Some(queue) = &*QUEUE {
-        // A manager that has left so many notifications unread is not waiting for this one.
+        // Discard the notification if the queue is full. A service manager that is so far behind is
+        // not waiting for it.
         let _ = queue.try_send(Notification { states, _sent: sent });
     }
     closed
@@ -64,16 +67,17 @@ fn monotonic_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Sends the keep-alives without which the service manager restarts the server: `WatchdogSec=` in systemd.
+/// Sends periodic keep-alives so that the service manager's watchdog (`WatchdogSec=` in systemd)
+/// does not restart the server.
 #[derive(Debug)]
 pub struct KeepAlive {
     interval: Duration,
-    /// When the next one is due, by the monotonic clock.
+    /// The monotonic time at which the next keep-alive is due.
     due_at: Duration,
 }
 
 impl KeepAlive {
-    /// Returns `None` unless the service manager expects keep-alives from this process.
+    /// Returns a keep-alive sender if the service manager expects keep-alives from this process.
     pub fn requested() -> Option<KeepAlive> {
         let unsets_variables = false;
         let timeout = daemon::watchdog_enabled(unsets_variables).filter(|it| !it.is_zero())?;
@@ -98,7 +102,7 @@ impl KeepAlive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Ready,
-    /// The server reloads certificates and users, and keeps serving.
+    /// The server is reloading certificates and users while it continues to serve requests.
     Reloading,
     Stopping,
 }

@@ -9,13 +9,13 @@ use signal_hook::iterator::Signals;
 pub enum Signal {
     /// SIGINT: stop gracefully.
     Interrupt,
-    /// SIGTERM: the same.
+    /// SIGTERM: stop gracefully.
     Terminate,
     /// SIGHUP: reload certificates and users.
     Reload,
 }
 
-/// Calls `handle` for every signal, on its own thread, until the process ends.
+/// Spawns a thread that calls `handle_signal` for every signal received until the process exits.
 pub fn watch(handle_signal: impl Fn(Signal) + Send + 'static) -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     std::thread::Builder::new().name("aryavarth-signals".to_owned()).spawn(move || {

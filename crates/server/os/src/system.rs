@@ -1,26 +1,27 @@
-//! Properties of the operating system and of the hardware, from `/proc`. 0 or empty where that is
-//! missing.
+//! Reads operating system and hardware properties from `/proc`. Values are 0 or empty on systems
+//! without it.
 
 use std::path::PathBuf;
 
-/// In bytes.
+/// Returns the machine's total physical memory in bytes.
 pub fn total_memory() -> u64 {
     kibibytes("/proc/meminfo", "MemTotal:")
 }
 
-/// Bytes that programs can take without swapping. Includes most of the page cache.
+/// Returns the bytes that programs can allocate without swapping, which includes most of the page
+/// cache.
 pub fn available_memory() -> Option<u64> {
     Some(kibibytes("/proc/meminfo", "MemAvailable:")).filter(|bytes| *bytes > 0)
 }
 
-/// The value of a line `name … kB` in a file, in bytes.
+/// Reads a line of the form `name … kB` from a file and returns its value in bytes.
 pub(crate) fn kibibytes(path: &str, name: &str) -> u64 {
     let text = read(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) << 10
 }
 
-/// The system's name, release and CPU, as `uname -srm` prints them.
+/// Returns the operating system's name, release and CPU architecture, as printed by `uname -srm`.
 pub fn name() -> String {
     let file = |name| read(&format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     let name = file("ostype");
@@ -34,7 +35,7 @@ pub fn executable() -> PathBuf {
     std::env::current_exe().unwrap_or_default()
 }
 
-/// The text of a file below `/proc`.
+/// Reads a file under `/proc` as text.
 #[expect(clippy::disallowed_methods, reason = "`/proc` is no part of the store")]
 pub(crate) fn read(path: &str) -> Option<String> {
     let bytes = std::fs::read(path).ok()?;

@@ -1,4 +1,5 @@
-//! The allocator returns what a thread has freed. This is the only test of its process.
+//! Checks that the allocator returns a thread's freed memory to the operating system. The test runs
+//! alone in its process.
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 

@@ -1,5 +1,6 @@
-//! The thread that serves the consumers of the [change stream](aryavarth_keyspace::changes). It reads for one after the
-//! other, and keeps those that wait. It also describes the expiry of keys.
+//! The thread that serves consumers of the [change stream](aryavarth_keyspace::changes). It reads
+//! changes for each consumer in turn, and keeps blocked consumers until new changes arrive. It also
+//! adds key expirations to the stream.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,32 +24,34 @@ use parking_lot::Mutex;
 use super::jobs::Recipient;
 use crate::server::Server;
 
-/// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
+/// Interval at which the thread checks for disconnected consumers and lost leaderships.
 const TICK: Duration = Duration::from_millis(100);
-/// Pause after a round in which a consumer has found nothing. Otherwise each commit would wake the thread.
+/// Delay after a round in which a consumer found no changes, which keeps every commit from waking
+/// the thread.
 const PAUSE: Duration = Duration::from_millis(1);
 
 const NOT_LED: CommandError =
     CommandError::retry("TRYAGAIN This node is not the leader now: send CHANGES again");
 
-/// A client in `CHANGES`.
+/// A client that is waiting for the reply to a `CHANGES` command.
 pub(crate) struct Consumer {
     pub recipient: Recipient,
     pub query: Query,
-    /// When it gets an empty page, by the monotonic clock; `None` for never.
+    /// The monotonic time at which the consumer times out with an empty page, or `None` to wait
+    /// forever.
     pub until: Option<Duration>,
     pub reply: fn(&Page, &mut Reply<'_>),
 }
 
-/// Clients in `CHANGES` that the thread has not taken yet.
+/// New `CHANGES` requests that the consumer thread has not picked up yet.
 #[derive(Default)]
 pub(crate) struct Consumers(Mutex<Vec<Consumer>>);
 
 impl Consumers {
-    /// Hands a consumer to the thread.
+    /// Hands a consumer over to the change stream thread.
     ///
     /// # Errors
-    /// If the thread may have ended.
+    /// Fails if the server is shutting down, because the thread may already have exited.
     pub fn add(
         &self,
         shutdown: &Shutdown,
@@ -65,10 +68,11 @@ impl Consumers {
     }
 }
 
-/// Starts the thread, if the server records its changes. It ends when connections are closed.
+/// Starts the consumer thread if the change stream is enabled. It exits when the server closes its
+/// connections at shutdown.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<()>>> {
     let Some(stream) = server.data.change_stream().cloned() else { return Ok(None) };
     let server = Arc::clone(server);
@@ -155,7 +159,8 @@ fn read(
     };
     let before = term(query.shard)?;
     let page = stream.read(query);
-    // A follower may lack changes, or replace them by a snapshot.
+    // Discard the result if leadership changed during the read, because a follower may be missing
+    // changes or may replace them with a snapshot.
     if term(query.shard)? != before {
         return Err(NOT_LED);
     }
@@ -165,8 +170,9 @@ fn read(
     })
 }
 
-/// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
-/// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
+/// Commits a head record for a shard's change stream, so that consumers have a valid starting
+/// position. Returns `false` without committing if all keys are locked, as they are during
+/// `SWAPDB`. In either case, a subsequent commit wakes the consumer thread.
 pub(crate) fn begin_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = data.lock_queue(QueueId::of(shard));
     if state.locks().cover_all() {

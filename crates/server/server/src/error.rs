@@ -1,5 +1,5 @@
-//! Errors of starting and running a server. Each variant names the operator's next move. Errors of
-//! commands are in the crate `data`.
+//! Errors that occur while starting or running a server. The variants are distinguished by what the
+//! operator must do next. Command errors are defined in the keyspace layer.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,16 +17,16 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A setting is invalid: correct it.
+    /// A setting is invalid and must be corrected.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The store could not be opened or closed.
     #[error(transparent)]
     Store(#[from] aryavarth::Error),
-    /// The data of a Redis in the directory cannot be loaded: the text says what to do.
+    /// The Redis data files in the directory cannot be loaded. The message explains what to do.
     #[error("{0}")]
     OldData(String),
-    /// Correct the setting `backup-to`.
+    /// The backup destination is unusable. Correct the `backup-to` setting.
     #[error("backup-to: {0}")]
     Backups(#[from] aryavarth_backup::Error),
     /// The backup could not be completed at shutdown: keep the volume, and start the server again.
@@ -35,19 +35,20 @@ pub enum Error {
          the server again to complete the backup"
     )]
     FinalBackup(aryavarth_backup::Error),
-    /// Choose another address, or stop the program that uses it.
+    /// The server cannot listen on an address. Choose another address, or stop the program that is
+    /// using it.
     #[error("cannot listen on {address}: {source}")]
     Listen { address: String, source: io::Error },
-    /// Set a port or a path.
+    /// No listener is configured. Set a port or a Unix socket path.
     #[error("nothing to listen on: set `port`, `tls-port` or `unixsocket`")]
     NoListener,
-    /// A certificate or a key is unusable: replace the file.
+    /// A TLS certificate or private key is unusable, and its file must be replaced.
     #[error("{path}: {detail}")]
     Tls { path: PathBuf, detail: String },
-    /// The file of users is invalid: correct it.
+    /// The ACL file is invalid and must be corrected.
     #[error(transparent)]
     Users(#[from] FileError),
-    /// A user in the settings is invalid: correct the line.
+    /// A user definition in the configuration is invalid and must be corrected.
     #[error("{place}: user \"{user}\": {detail}")]
     User { place: Place, user: String, detail: String },
     /// The node could not start, or had to stop.

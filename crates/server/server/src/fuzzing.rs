@@ -43,7 +43,7 @@ use crate::startup::{assemble, start_committer};
 use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
-/// Small, so that inputs reach them.
+/// Protocol limits for the decoder, kept small so that fuzz inputs can reach them.
 const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: Caller::Known };
 
 type Words = Vec<Vec<u8>>;
@@ -51,10 +51,10 @@ type Outcome = Result<usize, ProtocolError>;
 
 // --- the decoder ---
 
-/// Decodes bytes as requests, whole and in pieces. Returns the number of requests.
+/// Decodes `bytes` as requests, both all at once and incrementally. Returns the number of requests.
 ///
 /// # Panics
-/// If the results differ.
+/// Panics if the two ways of decoding give different results.
 pub fn requests(bytes: &[u8]) -> usize {
     let (found, outcome) = whole(bytes, &LIMITS);
     let mut random = random(bytes);
@@ -84,7 +84,8 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
     }
 }
 
-/// The same for ever longer prefixes, with some requests decoded ahead.
+/// Decodes `bytes` incrementally, as if they arrived in pieces, decoding up to `most` requests
+/// ahead.
 fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Vec<Words>, Outcome) {
     let mut decoder = Decoder::default();
     let mut ahead = Ahead::default();
@@ -113,10 +114,10 @@ fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Ve
 
 // --- the connection ---
 
-/// Sends commands made from the bytes, or the bytes themselves, to a server.
+/// Sends a server either the raw bytes or commands generated from them.
 ///
 /// # Panics
-/// If the server hangs, replies with anything but RESP, or does not answer every request.
+/// Panics if the server hangs, replies with invalid RESP, or fails to answer every request.
 pub fn conversation(bytes: &[u8]) {
     let script = Script::of(bytes);
     let server = server();
@@ -132,7 +133,7 @@ pub fn conversation(bytes: &[u8]) {
     let (output, end) = connection.finish();
     let is_whole = idle_state == IdleState::Listening && end == IdleState::Closed;
     check_output(&script, &output, is_whole);
-    // Ends the thread that a `WAIT` has started.
+    // Stop any thread that a `WAIT` command has started.
     server.data.begin_closing();
     stop(&server.data, &server.log, committer);
 }
@@ -142,16 +143,16 @@ fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
     data.propose_all();
     log.sync_queue.stop();
     committer.join().expect("the committer does not panic");
-    // Scanning a nearly empty index takes most of the time, so once is enough.
+    // Iterate only once, because scanning the nearly empty index dominates the run time.
     let readable = data.store_for_tests().iter().filter(Result::is_ok).count();
     assert_eq!(readable as u64, data.store_for_tests().len(), "entries that can be read");
     data.close().expect("nothing fails on a machine without faults");
 }
 
-/// Sends bytes to the Sentinel port. Returns the number of replies.
+/// Sends bytes to the Sentinel port and returns the number of replies.
 ///
 /// # Panics
-/// If it replies with anything but RESP.
+/// Panics if a reply is not valid RESP.
 pub fn sentinel(bytes: &[u8]) -> usize {
     let replies = |password| {
         let output = crate::sentinel::fuzzing::converse(bytes, password);
@@ -162,7 +163,7 @@ pub fn sentinel(bytes: &[u8]) -> usize {
     replies(None) + replies(Some("secret"))
 }
 
-/// A server without threads, on a simulated disk.
+/// Creates a server on a simulated disk, without starting its threads.
 fn server() -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");

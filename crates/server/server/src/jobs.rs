@@ -1,7 +1,9 @@
-//! Thread pools for long work, while the connection waits. Background work has its own thread.
+//! Thread pools for commands that would take too long on a worker. The client's connection waits
+//! while its job runs. Background work has a separate thread.
 //!
-//! Each [class](Class) of jobs has a pool, and users share each [pool] fairly. The job of a closed
-//! connection leaves its queue at once; a running one stops at its next check of the client.
+//! Each [class](Class) of jobs has its own [pool], which users share fairly. When a connection
+//! closes, its queued job is removed immediately, and a running job stops the next time it checks
+//! on its client.
 
 mod fetches;
 mod open;
@@ -34,24 +36,26 @@ const fn kind(name: &'static str, shared: usize, most: usize) -> PoolKind {
     PoolKind { name, shared, most, stack_size: STACK_SIZE }
 }
 
-/// Administration mostly waits: for a disk, for other nodes, or for earlier writes.
+/// The pool for administrative jobs. It has many threads because these jobs mostly wait for the
+/// disk, other nodes or earlier writes.
 const ADMINISTRATION: PoolKind = kind("aryavarth-op", 16, 32);
 const LONG: PoolKind = kind("aryavarth-job", 3, 16);
 const SCRIPTS: PoolKind = kind("aryavarth-lua", 4, 8);
-/// Searches may wait for an index or for other nodes.
+/// The pool for searches, which may spend time waiting for an index or for other nodes.
 const SEARCHES: PoolKind = kind("aryavarth-search", 16, 32);
 const BACKGROUND: PoolKind = kind("aryavarth-alone", 1, 1);
-/// Threads that read records from disk, for commands that then run on their worker. A cloud volume
-/// needs so many reads at a time for its full rate.
+/// The pool that reads records from disk for commands that then run on their worker. A cloud volume
+/// needs this many concurrent reads to reach full throughput.
 const FETCHING: PoolKind = PoolKind { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
 
 const STOPPING: CommandError =
     CommandError::retry("TRYAGAIN The server stops; the command has not run");
 
-/// Long work on another thread. If it fails, the error replaces its reply.
+/// Long-running work that produces a reply on another thread. If it fails, the error replaces the
+/// reply.
 pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
 
-/// Work for another thread.
+/// A closure to run on a pool thread.
 pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
 /// The client that gets the reply of a job.
@@ -69,7 +73,7 @@ struct ClientJob {
     recipient: Recipient,
     job: Job,
     unfinished: Unfinished,
-    /// The flags of the client, if the job ends with its connection.
+    /// The client's flags, present if the job should be cancelled when its connection closes.
     cancelled_by: Option<Arc<ClientFlags>>,
     entry: Entry,
     request: Option<QueuedRequest>,
@@ -81,7 +85,8 @@ impl ClientJob {
         let ClientJob { recipient, job, unfinished, entry, request, .. } = self;
         let request = request.map(QueuedRequest::start);
         let run = move |server: &Arc<Server>, reply: &mut Reply<'_>| {
-            // Both end before the reply, after which the client may start its next job.
+            // Drop both guards before replying, because the client may start its next job as soon
+            // as it has the reply.
             let _entry = entry;
             let _request = request;
             admitted.and_then(|()| job(server, reply))
@@ -90,7 +95,7 @@ impl ClientJob {
     }
 }
 
-/// The job of a client that is not in a queue yet.
+/// A client's job that has not been submitted to a pool yet.
 #[must_use = "the client waits until the job is submitted"]
 pub(crate) struct PreparedJob {
     job: Box<ClientJob>,
@@ -124,7 +129,7 @@ pub struct Jobs {
     searches: Pool<Task>,
     fetches: Pool<Task>,
     background: Pool<Task>,
-    /// For the threads, which must not keep the server alive.
+    /// A weak reference for the pool threads, which must not keep the server alive.
     server: OnceLock<Weak<Server>>,
     open: OpenJobs,
     queued: QueuedRequests,
@@ -147,7 +152,8 @@ impl Default for Jobs {
 }
 
 impl Jobs {
-    /// Starts the threads for long and for background work. The others start when they are needed.
+    /// Starts the threads for long-running and background work. The other pools start threads on
+    /// demand.
     pub fn start(&self, server: &Arc<Server>) -> std::io::Result<()> {
         self.server.get_or_init(|| Arc::downgrade(server));
         self.long.start_shared(|| self.runner())?;
@@ -156,7 +162,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Lets `watchdog` watch that the pools start their work. How long the work runs does not matter.
+    /// Registers the pools with `watchdog`, which checks that ready tasks get started. It does not
+    /// limit how long a task runs.
     pub(crate) fn register_with(&self, watchdog: &Watchdog) {
         for pool in self.pools() {
             watchdog.watch(Activity::Jobs, pool.sampler());
@@ -168,7 +175,7 @@ impl Jobs {
         [administration, long, scripts, searches, fetches, background]
     }
 
-    /// The function of a thread.
+    /// Returns the closure with which a pool thread runs each task.
     fn runner(&self) -> impl Fn(Task) + use<> {
         let server = self.server.get().cloned().unwrap_or_default();
         move |task| {
@@ -178,19 +185,19 @@ impl Jobs {
         }
     }
 
-    /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the pool for long
-    /// work gets such tasks, and also does if no thread can start.
+    /// Sends a task to `pool`, or to the pool for long-running work if `pool` has no thread. That
+    /// happens when spawning fails, and when workers serve clients before [`start`](Jobs::start).
     fn send(&self, pool: &Pool<Task>, owner: Owner, task: Task) {
         let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
         pool.send(owner, task, || self.runner());
     }
 
-    /// The jobs that may write and have not ended.
+    /// Returns the unfinished jobs that may write.
     pub fn writers(&self) -> Writers {
         self.open.writers()
     }
 
-    /// What the queued or running job of a client does.
+    /// Describes a client's queued or running job, or returns `None` if it has no job.
     pub fn purpose_of(&self, client: ClientId) -> Option<Purpose> {
         self.open.of(client)
     }
@@ -238,7 +245,7 @@ impl Jobs {
         }
     }
 
-    /// Runs long work of the server itself, without a wait for the jobs of users.
+    /// Runs long internal work without queueing it after users' jobs.
     pub fn run_for_server(&self, work: Work) {
         self.send(&self.administration, Owner::Server, Task::Work(work));
     }
@@ -250,7 +257,7 @@ impl Jobs {
         }
     }
 
-    /// Refuses the jobs that wait for a thread, so that they do not delay a shutdown.
+    /// Rejects the jobs that are still waiting for a thread, so that they do not delay shutdown.
     pub fn refuse_all_waiting(&self) {
         self.refuse_waiting(|_| true, &STOPPING);
     }
@@ -266,11 +273,11 @@ impl Jobs {
     }
 
     fn refuse(&self, job: Box<ClientJob>, error: CommandError) {
-        // The job may have much memory to free.
+        // Reject the job on the background thread, because it may have a lot of memory to free.
         self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
     }
 
-    /// Whether a search waits for a thread.
+    /// Returns whether any search is waiting for a thread.
     pub fn has_waiting_searches(&self) -> bool {
         self.searches.has_waiting()
     }
@@ -323,7 +330,7 @@ impl Jobs {
         while self.long.run_next(run) || self.background.run_next(run) {}
     }
 
-    /// Ends the threads once their queues are empty, and returns them.
+    /// Tells the threads to exit once their queues are empty, and returns their join handles.
     pub fn stop(&self) -> Vec<JoinHandle<()>> {
         self.pools().into_iter().flat_map(Pool::close).collect()
     }
@@ -353,13 +360,14 @@ impl Recipient {
             .up_to(server.data.longest_reply(self.sender));
         let mut outcome = job(server, &mut reply);
         let is_cut = reply.is_cut();
-        // The worker counts the buffer as soon as it has it.
+        // The worker takes over the memory accounting for this buffer when it receives it.
         server.data.memory().hand_over(&reply);
         let mut reply = bytes;
         if is_cut {
             outcome = Err(LONG_REPLY);
             if self.sender == Sender::Client && self.is_awaited {
-                // As in Redis. A command that has written was undone instead.
+                // Disconnect the client for exceeding its output limit, as Redis does. A command
+                // that wrote has been rolled back instead.
                 tracing::warn!(
                     client = self.client.0,
                     "connection closed: output buffer limit exceeded (long reply)"

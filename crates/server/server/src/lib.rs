@@ -1,4 +1,5 @@
-//! The server: it speaks the Redis protocol in front of the engine, alone or as a node of a cluster.
+//! The server, which exposes the storage engine over the Redis protocol, either standalone or as a
+//! node of a cluster.
 //!
 //! ```text
 //!  client ═▶ worker ─▶ dispatch ─▶ command ─ reads ──▶ the store
@@ -6,11 +7,18 @@
 //!               └── replies ◀── write_path ─ batches ─▶ log: append, sync or replicate, apply
 //! ```
 //!
-//! This crate is the process. The keys are in the crate `data`, the commands of the data types in
-//! `commands`, and sockets and sessions in `connections`.
+//! Each connection is served by a worker's event loop. When a client sends `SET`, for example, the
+//! worker dispatches the request, and the command adds its write to the shard's open batch. The
+//! reply is held back until the log has committed that batch, while the worker continues with other
+//! requests. A command, transaction or script runs as one unit, whose writes commit together or not
+//! at all.
 //!
-//! Begin with [`worker`] for the event loop, `dispatch` for the way of a request, [`server`] for the
-//! state that they share, and `startup` for start and shutdown. ARCHITECTURE.md has the order of the modules.
+//! This crate assembles the process. Access to keys, the data type commands, and sockets and
+//! sessions each have a crate of their own.
+//!
+//! Start reading at [`worker`] for the event loop, `dispatch` for the stages of a request,
+//! [`server`] for their shared state, and `startup` for startup and shutdown. ARCHITECTURE.md
+//! describes how the modules are layered.
 
 #![allow(missing_docs, reason = "only our own binaries, tests and simulation use this crate")]
 

@@ -1,4 +1,5 @@
-//! The progress of loading the files of a Redis, or of a replacement of all data, and what clients may do meanwhile.
+//! Tracks the progress of loading Redis files or replacing the dataset, and what clients may do
+//! during that time.
 
 mod key_views;
 
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 
 use self::key_views::KeyViews;
 
-/// The text of the mark of a replacement: its header and its catalog.
+/// The serialized marker of a dataset replacement, as its header and its catalog.
 pub(crate) type MarkParts = (String, Arc<String>);
 
 /// What clients may do with the data during a replacement.
@@ -21,9 +22,9 @@ pub enum Access {
     #[default]
     Full,
     ReadOnly,
-    /// They read the new data through this view, while it takes the place of the old data.
+    /// Clients read the new dataset through this view while it is being swapped in.
     ReadNew(KeyView),
-    /// They get `-LOADING`.
+    /// Clients get a `-LOADING` error.
     None,
 }
 
@@ -39,22 +40,22 @@ pub struct Loading {
     is_active: Arc<AtomicBool>,
     refuses_clients: Arc<AtomicBool>,
     pub(crate) views: KeyViews,
-    /// When the last load ended, in milliseconds since 1970.
+    /// When the last load finished, in milliseconds since the Unix epoch.
     pub ended: AtomicU64,
     pub total_bytes: AtomicU64,
     pub loaded_bytes: AtomicU64,
-    /// Seconds since 1970.
+    /// When the latest load began, in seconds since the Unix epoch.
     pub began: AtomicU64,
-    /// Called at the end.
+    /// A callback to run when the load finishes.
     at_end: Mutex<Option<fn()>>,
     access: Mutex<Access>,
-    /// Whether `access` is restricted, for workers.
+    /// Whether `access` is restricted. Workers read this flag to avoid taking the lock.
     is_replacing: AtomicBool,
     /// Whether the old data was removed to make room for a snapshot that has not replaced it yet.
     is_withheld: AtomicBool,
-    /// The replacement whose data this server loads.
+    /// The dataset replacement that this server is currently loading data for.
     claimed: Mutex<Weak<Staging>>,
-    /// The mark of a replacement in the store of a single server.
+    /// The replacement marker persisted in the store of a standalone server.
     pub stored_mark: Mutex<Option<MarkParts>>,
 }
 
@@ -76,13 +77,15 @@ impl Loading {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Whether writes of clients would be replaced.
+    /// Returns whether a dataset replacement is in progress, which would overwrite any client
+    /// writes.
     #[inline]
     pub fn is_replacing(&self) -> bool {
         self.is_replacing.load(Ordering::Relaxed)
     }
 
-    /// Gives clients the access that `current` returns. Returns true if the databases are incomplete from now on.
+    /// Sets the clients' access level to the result of `current`. Returns `true` if the databases
+    /// have just become incomplete.
     pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
         let mut access = self.access.lock();
         let old = *access;
@@ -111,7 +114,8 @@ impl Loading {
         begins
     }
 
-    /// Clients get `-LOADING` from the next [`restrict`](Loading::restrict) on, whatever that says.
+    /// Makes clients get `-LOADING` after the next call to [`restrict`](Loading::restrict),
+    /// regardless of the access level that it requests.
     pub fn withhold(&self) {
         self.is_withheld.store(true, Ordering::Relaxed);
     }
@@ -124,7 +128,8 @@ impl Loading {
         self.is_withheld.load(Ordering::Relaxed)
     }
 
-    /// Reserves the staged databases. Returns false if another replacement on this server has them.
+    /// Reserves the staging databases. Returns `false` if another replacement on this server is
+    /// using them.
     pub fn claim(&self, staging: &Arc<Staging>) -> bool {
         let mut claimed = self.claimed.lock();
         let is_free = claimed.upgrade().is_none_or(|other| other.has_ended());
@@ -135,7 +140,7 @@ impl Loading {
         is_free
     }
 
-    /// The replacement that has the staged databases.
+    /// Returns the replacement that is using the staging databases, if any.
     pub fn claimed(&self) -> Option<Arc<Staging>> {
         self.claimed.lock().upgrade().filter(|staging| !staging.has_ended())
     }
@@ -145,7 +150,7 @@ impl Loading {
         self.loaded_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Refuses clients from now on.
+    /// Marks the start of a load, during which clients get `-LOADING`.
     pub fn begin(&self, total_bytes: u64) {
         self.activate(total_bytes);
         self.refuses_clients.store(true, Ordering::Relaxed);
@@ -157,17 +162,17 @@ impl Loading {
         self.is_active.store(true, Ordering::Relaxed);
     }
 
-    /// The flag behind [`is_active`](Loading::is_active), for the change stream.
+    /// Returns the flag that backs [`is_active`](Loading::is_active), for use by the change stream.
     pub fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_active)
     }
 
-    /// Counts the bytes of a further file.
+    /// Adds the size of another file to the total number of bytes to load.
     pub fn add_total(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Serves clients from now on.
+    /// Marks the load as finished and resumes serving clients.
     pub fn end(&self) {
         let mut at_end = self.at_end.lock();
         if self.is_active() {
@@ -180,7 +185,7 @@ impl Loading {
         }
     }
 
-    /// Calls `call` when the load has ended, or at once if there is none.
+    /// Runs `call` when the current load finishes, or immediately if no load is in progress.
     pub fn after(&self, call: fn()) {
         let mut at_end = self.at_end.lock();
         if self.is_active() {
@@ -190,15 +195,16 @@ impl Loading {
         }
     }
 
-    /// The loaded part, from 0 to 1.
+    /// Returns the fraction of the data loaded so far, from 0 to 1.
     pub fn part(&self) -> f64 {
         let loaded = self.loaded_bytes.load(Ordering::Relaxed);
-        // A Redis may send a snapshot without saying its length.
+        // The total may be unknown, because Redis can send a snapshot without announcing its
+        // length.
         let total = self.total_bytes.load(Ordering::Relaxed).max(loaded).max(1);
         loaded as f64 / total as f64
     }
 
-    /// Seconds since the load began.
+    /// Returns the number of seconds since the load began.
     pub fn seconds(&self) -> u64 {
         clock::wall().as_secs().saturating_sub(self.began.load(Ordering::Relaxed))
     }

@@ -1,10 +1,18 @@
-//! `aryavarth-server`: the program of the server. `aryavarth serve` finds it and replaces itself with it.
+//! The `aryavarth-server` binary, which `aryavarth serve` locates and executes in place of itself.
+//!
+//! The program builds its configuration from a file, the environment and command-line flags. It
+//! then either runs the server until it is asked to shut down, or performs a single check and
+//! exits:
 //!
 //! ```text
 //!  file, environment, flags ─▶ Config ─┬─▶ log, signals ─▶ start_node ─▶ wait for a signal or SHUTDOWN
 //!                                      ├─ --check-config ─▶ exit
 //!                                      └─ --check-health ─▶ ask the server that runs with these settings
 //! ```
+//!
+//! Signal handlers are installed before the server starts, so that a long startup can be
+//! interrupted. Once the server is running, the first termination signal triggers a graceful
+//! shutdown and a second one exits immediately.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -34,11 +42,12 @@ use aryavarth_settings::{
 use clap::{Arg, ArgAction, FromArgMatches};
 use parking_lot::Mutex;
 
-/// Termination signals within this time count as one: a parent process may pass on a signal that
-/// the terminal has sent already.
+/// Termination signals within this interval count as one, because a parent process may forward a
+/// signal that the terminal has already delivered.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
-/// Measures the memory of requests and indexes. Without it, only single large allocations are limited.
+/// The allocator that measures the memory used by requests and indexes. Without it, only individual
+/// large allocations could be limited.
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
@@ -54,7 +63,7 @@ mod redis;
 
 fn main() -> ExitCode {
     hide_secrets(|option| {
-        // The new name of a command serves as a password.
+        // The alias of a renamed command acts as a password, so hide it too.
         let is_secret = is_secret(option) || option.eq_ignore_ascii_case(b"rename-command");
         if is_secret { SecretValues::All } else { SecretValues::None }
     });
@@ -74,8 +83,8 @@ fn main() -> ExitCode {
     finish(run(arguments), style)
 }
 
-/// Reports a failure after the last lines of the log, and returns the exit code. A blocked log delays the
-/// exit only briefly.
+/// Flushes the log, reports any failure after it, and returns the exit code. If log output is
+/// blocked, the exit is only delayed briefly.
 fn finish(outcome: Result<()>, style: Style) -> ExitCode {
     let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
     if let Err(failure) = outcome {
@@ -85,7 +94,7 @@ fn finish(outcome: Result<()>, style: Style) -> ExitCode {
     code
 }
 
-/// Ends the process without a graceful shutdown, once the log is written.
+/// Flushes the log and exits the process without a graceful shutdown.
 fn exit_now(exit: Exit) -> ! {
     logging::flush();
     std::process::exit(i32::from(exit.code()))
@@ -120,7 +129,7 @@ fn run(arguments: ServerArguments) -> Result<()> {
     }
 }
 
-/// Runs the server until it is asked to end. Calls `announce` when it is ready.
+/// Runs the server until it is asked to shut down. Calls `announce` once it is ready.
 fn serve(
     config: Config,
     sources: &Sources,
@@ -165,7 +174,7 @@ fn serve(
     Ok(())
 }
 
-/// The exit code and message of an error of the server.
+/// Converts a server error into an exit code and message.
 fn failure(error: Error) -> Failure {
     let exit = match &error {
         Error::Config(_) | Error::NoListener | Error::Users(_) | Error::User { .. } => Exit::Usage,
@@ -184,7 +193,7 @@ fn failure(error: Error) -> Failure {
     }
 }
 
-// --- the health of a running server ---
+// --- Health checks of a running server ---
 
 fn check_health(config: &Config) -> Result<()> {
     let Some(address) = config.admin_address else {
@@ -192,7 +201,7 @@ fn check_health(config: &Config) -> Result<()> {
         return Err(Failure::new(Exit::Usage, text));
     };
     let failed = |error: io::Error| match error.kind() {
-        // The server answered with a reason.
+        // The server responded, but reported why it is unhealthy.
         io::ErrorKind::Other => Failure::new(Exit::Io, format!("{address}: {error}")),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
             Failure::new(Exit::Unreachable, format!("{address}: no answer in time"))
@@ -200,7 +209,8 @@ fn check_health(config: &Config) -> Result<()> {
         _ => Failure::new(Exit::Unreachable, format!("{address}: {error}")),
     };
     aryavarth_server::ask_health(address).map_err(failed)?;
-    // By default a server takes the next free port, so another server may answer at this address.
+    // Without an explicit `admin-address`, a server uses the next free port, so the response may
+    // have come from a different server.
     if config.place_of("admin-address") != Place::Default {
         return Ok(());
     }
@@ -217,33 +227,34 @@ fn check_health(config: &Config) -> Result<()> {
     }
 }
 
-/// The port or the path at which a server with these settings listens for clients.
+/// Returns the port or Unix socket path on which a server with this configuration listens for
+/// clients.
 fn own_address(config: &Config) -> Option<String> {
     let port = [config.port, config.tls_port].into_iter().find(|port| *port != 0);
     let path = config.unixsocket.as_ref().map(|path| path.display().to_string());
     port.map(|port| format!(":{port}")).or(path)
 }
 
-// --- signals ---
+// --- Signal handling ---
 
-/// The server that receives signals, once it has started.
+/// Gives the signal handler access to the server once it has started.
 #[derive(Default)]
 struct Started {
     server: OnceLock<Weak<Server>>,
-    /// Whether a signal to reload came before the server had started.
+    /// Whether a reload signal arrived before the server had started.
     reload: AtomicBool,
 }
 
 impl Started {
     fn set(&self, server: &Arc<Server>) {
-        // It is set once.
+        // This cannot fail, because the server is only set once.
         let _ = self.server.set(Arc::downgrade(server));
         self.reload_if_asked();
     }
 
     fn reload_later(&self) {
         self.reload.store(true, Ordering::SeqCst);
-        // The server may have started since.
+        // The server may have finished starting concurrently, before it could see the flag.
         self.reload_if_asked();
     }
 
@@ -256,8 +267,9 @@ impl Started {
     }
 }
 
-/// Ends the server at SIGINT and SIGTERM: gracefully, or at once if it has not started yet or the signal is repeated.
-/// Acknowledged writes are on the disk at any moment.
+/// Installs the signal handler. SIGINT and SIGTERM trigger a graceful shutdown, or an immediate
+/// exit if the server is still starting or the signal is repeated. Exiting immediately is safe
+/// because acknowledged writes are already on disk.
 #[expect(clippy::disallowed_methods, reason = "the time between signals is no part of the store")]
 fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();
@@ -271,7 +283,7 @@ fn watch_signals() -> io::Result<Arc<Started>> {
         let ends = signal != Signal::Reload;
         let aborted = server.iter().flatten().next().map(|server| server.aborted_shutdowns());
         let mut asked = asked.lock();
-        // A signal whose shutdown was aborted does not count.
+        // Forget an earlier signal if the shutdown that it triggered was aborted.
         asked.take_if(|(_, before)| aborted.is_some_and(|aborted| aborted != *before));
         match server {
             None if ends => {
@@ -295,7 +307,7 @@ fn watch_signals() -> io::Result<Arc<Started>> {
     Ok(started)
 }
 
-// --- the greeting ---
+// --- Startup banner ---
 
 fn greet(running: &Running, console: Console) {
     let server = running.server();
@@ -318,11 +330,11 @@ fn greet(running: &Running, console: Console) {
         server.durability_text(),
         try_line(&config),
     );
-    // The pipe may be closed.
+    // Ignore write errors, because the output pipe may be closed.
     logging::print_in_order(move || _ = writeln!(console.writer(), "{greeting}"));
 }
 
-/// A command that the user can try.
+/// Returns an example command for the startup banner that connects to this server.
 fn try_line(config: &Config) -> String {
     let program = command_line();
     match (config.port, &config.unixsocket) {
@@ -337,7 +349,8 @@ fn try_line(config: &Config) -> String {
     }
 }
 
-/// The command line's program, by the name that the user typed: `aryavarth serve` appends `-server` to its own.
+/// Returns the name under which the user invoked the CLI, by removing the `-server` suffix that
+/// `aryavarth serve` appends.
 fn command_line() -> String {
     let own = std::env::args_os().next().unwrap_or_default();
     let own = own.to_string_lossy();
@@ -347,7 +360,7 @@ fn command_line() -> String {
     own.strip_suffix("-server").unwrap_or("aryavarth").to_owned()
 }
 
-/// The address at which this machine reaches a server that listens on `bind`.
+/// Returns the address at which a local client can reach the server, given its `bind` setting.
 fn reached_at(config: &Config, port: u16) -> SocketAddr {
     let host = match config.bind.first().map(|bind| bind.address) {
         Some(IpAddr::V6(host)) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

@@ -26,37 +26,42 @@ use aryavarth_keyspace::eviction::room::{INDEX_ENTRY, LogRoom, Room};
 use aryavarth_os::process;
 use aryavarth_settings::Config;
 
-/// Bytes for the pages of the program, for sockets and other memory of the kernel, and for whatever
-/// grows between two measurements. See [`margin`].
+/// Minimum bytes reserved for the program's code, for sockets and other kernel memory, and for
+/// growth between two measurements. See [`margin`].
 const MARGIN: u64 = 12 << 20;
-/// The margin of the caches, which is constant because the kernel reclaims the page cache.
+/// Bytes left free when sizing the caches. This margin can be constant because the kernel can
+/// reclaim the page cache.
 const CACHE_MARGIN: u64 = 16 << 20;
-/// Bytes that the process needs beside the index when it opens the store.
+/// Bytes that the process needs in addition to the index while it opens the store.
 const PROCESS: u64 = 24 << 20;
 /// The index, the files and the clients may each always use 1/n of the memory.
 const LEAST_PART: u64 = 16;
 /// Clients use at most 1/n of the memory, and so do the old versions that a snapshot keeps.
 const CLIENTS_PART: u64 = 4;
-/// A buffer of the store's background work takes at most 1/n of the memory.
+/// Each buffer used by the store's background work takes at most 1/n of the memory.
 const BUFFER_PART: u64 = 32;
-/// Opening needs memory for each removal since the checkpoint. So the log between two checkpoints is
-/// at most 1/n of the memory.
+/// The log between two checkpoints is limited to 1/n of the memory, because recovery needs memory
+/// for every deletion since the last checkpoint.
 const REPLAY_PART: u64 = 2;
-/// Bytes of space for an entry in a checkpoint, with the margin that compaction keeps for it.
+/// Bytes of disk space per checkpoint entry, including the margin that compaction reserves for it.
 const CHECKPOINT_ENTRY: u64 = 12;
-/// The live records are not limited while the free space exceeds the log by this many bytes.
+/// No limit is placed on live records while the free space exceeds the size of the log by at least
+/// this many bytes.
 const FAR: u64 = 1 << 30;
-/// Garbage and the reserve get 1/n of a volume. With less, compaction would mostly copy.
+/// 1/n of a volume is set aside for garbage and the space reserve. With less, compaction would
+/// spend most of its time copying live records.
 const GARBAGE_PART_OF_VOLUME: u64 = 5;
-/// Garbage and the reserve get only 1/n of the files in memory, where copies are cheap.
+/// 1/n of the in-memory file budget is set aside for garbage and the space reserve. This is less
+/// than on disk, because copying in memory is cheap.
 const GARBAGE_PART_OF_MEMORY: u64 = 7;
 
-/// The state of the process and its store at one time. Sizes are in bytes.
+/// A point-in-time measurement of the process's memory and its store. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Measurement {
     /// The limit of the container, or the memory of the machine.
     pub usable: u64,
-    /// What the process could still take if it gave up the page cache, where that is known.
+    /// The memory that the process could still allocate if the page cache were reclaimed, or `None`
+    /// if unknown.
     pub left: Option<u64>,
     /// The resident heap and stacks of the process.
     pub anonymous: u64,
@@ -65,19 +70,19 @@ pub(crate) struct Measurement {
     /// The most memory that clients have recently needed for large commands.
     pub demand: u64,
     pub stats: Stats,
-    /// The space for the store, within the previous [`Budget::files`].
+    /// The space available to the store, as limited by the previous [`Budget::files`].
     pub space: Option<Space>,
-    /// `None` if the files of the store never take memory.
+    /// The memory used by the store's files, or `None` if they are never held in memory.
     pub files: Option<FileUsage>,
 }
 
-/// The memory that files take, in bytes.
+/// The memory used by files, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FileUsage {
-    /// The files of the store that are on the heap.
+    /// Total size of the store's files that are held on the heap.
     pub on_heap: u64,
-    /// All files on the tmpfs of the store, including those of other programs. `None` if the store
-    /// is not on a tmpfs.
+    /// Total size of all files on the store's tmpfs, including those of other programs, or `None`
+    /// if the store is not on a tmpfs.
     pub on_tmpfs: Option<u64>,
     /// By how much the files and their free space exceed the previous [`Budget::files`].
     pub excess: u64,
@@ -89,7 +94,7 @@ impl FileUsage {
     }
 }
 
-/// The limits that follow from a measurement, in bytes.
+/// The memory limits derived from a measurement, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Budget {
     /// The limit for all clients, unless `maxmemory-clients` is set.
@@ -105,15 +110,16 @@ pub(crate) struct Budget {
 /// Derives budgets from successive measurements.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
-    /// The number of entries that the index had when memory became short.
+    /// The number of index entries at the time when memory ran low.
     index_frozen_at: Option<u64>,
 }
 
 impl Planner {
-    /// Divides the memory. The settings `memory-budget` and `index-memory` override their parts.
+    /// Computes the budget from a measurement. The `memory-budget` and `index-memory` settings
+    /// override the corresponding limits.
     pub fn plan(&mut self, measured: &Measurement, config: &Config) -> Budget {
-        // A server that cannot evict gives up only garbage for the sake of large commands. Otherwise
-        // it would have to refuse small writes, too.
+        // A server that cannot evict makes room for large commands only by reclaiming garbage.
+        // Reserving more would force it to reject small writes too.
         let can_make_room = config.is_cache() || measured.live_records_fit_easily();
         let demand = if can_make_room { measured.demand } else { 0 };
         let measured = &Measurement { demand, ..*measured };
@@ -133,7 +139,8 @@ impl Planner {
     /// recovery and `FLUSHALL` need the rest.
     fn for_index(&mut self, measured: &Measurement) -> u64 {
         let Measurement { usable, stats, .. } = *measured;
-        // Files give way to the index: the limit of the live records falls while the index grows.
+        // The index has priority over in-memory files, so the limit on live records falls as the
+        // index grows.
         let yielding = stats.cache_bytes + measured.log_in_memory();
         let spare = measured.free().saturating_add(yielding).saturating_sub(margin(usable));
         self.index_frozen_at = (spare == 0).then(|| self.index_frozen_at.unwrap_or(stats.keys));
@@ -165,14 +172,15 @@ impl Measurement {
         fitting.max(of_others + self.usable / LEAST_PART)
     }
 
-    /// Returns what the files must leave, beside the margin, so that [`for_clients`](Self::for_clients)
-    /// reaches the recent demand.
+    /// Returns how many bytes the files must leave free, in addition to the margin, for
+    /// [`for_clients`](Self::for_clients) to cover the recent demand.
     fn for_large_commands(&self) -> u64 {
         let fits_into_margin = self.demand <= self.usable / LEAST_PART;
         if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
     }
 
-    /// Whether the live records leave a quarter of the memory for files.
+    /// Returns whether the live records leave at least a quarter of the in-memory file budget
+    /// unused.
     fn live_records_fit_easily(&self) -> bool {
         let of_others = self.files.map_or(0, FileUsage::total).saturating_sub(self.log_in_memory());
         let needed = self.stats.live_bytes / 3 * 4 + self.stats.keys * CHECKPOINT_ENTRY;
@@ -184,7 +192,7 @@ impl Measurement {
         self.files.map_or(0, |files| files.total().min(self.stats.log_bytes))
     }
 
-    /// Returns the memory that nothing but the page cache uses.
+    /// Returns the memory that is free or used only by the page cache.
     fn free(&self) -> u64 {
         let left = self.left.unwrap_or(u64::MAX);
         let Some(files) = self.files else { return left };
@@ -198,8 +206,9 @@ impl Measurement {
         if self.files.is_none() {
             return most;
         }
-        // Unlike the page cache, files cannot give way at once. Clients get two thirds of the spare
-        // memory, because the log and compaction also make copies of large values.
+        // Unlike the page cache, in-memory files cannot be reclaimed immediately. Clients get only
+        // two thirds of the spare memory, because the log and compaction also make copies of large
+        // values.
         let spare = self.free().saturating_add(self.clients).saturating_sub(margin(self.usable));
         (spare / 3 * 2).clamp(self.usable / LEAST_PART, most)
     }
@@ -210,7 +219,7 @@ impl Measurement {
             // The log never exceeds this budget, so no records are cached a second time.
             return self.usable;
         }
-        // The record cache must give way before the files reach their own margin.
+        // The record cache must shrink before the in-memory files reach their own margin.
         let for_files = if self.log_in_memory() > 0 { margin(self.usable) } else { 0 };
         (left + self.stats.cache_bytes).saturating_sub(CACHE_MARGIN + for_files)
     }
@@ -228,7 +237,8 @@ impl Measurement {
             // The tmpfs is much smaller than the memory, so it is a volume like any other.
             return Some(LogRoom::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         }
-        // Compaction must be able to copy a large value, which is a third of its command's demand.
+        // Leave room for compaction to copy a large value, whose size is a third of the memory that
+        // its command needed.
         let capacity =
             (capacity + stats.cache_bytes).saturating_sub(files.excess + self.demand / 3);
         Some(LogRoom::Memory(capacity - capacity / GARBAGE_PART_OF_MEMORY))
@@ -243,11 +253,12 @@ fn margin(usable: u64) -> u64 {
 /// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a tmpfs.
 pub(crate) fn left_for_other_files() -> u64 {
     let left = process::memory_left().unwrap_or(u64::MAX);
-    // A machine whose other programs have taken the margin can still save a small store.
+    // Reduce the margin when memory is low, so that a small store can still be saved after other
+    // programs have eaten into it.
     left.saturating_sub(margin(process::usable_memory()).min(MARGIN.max(left / 2)))
 }
 
-/// Adapts the options of a store that is about to be opened to the memory of the process.
+/// Adjusts the options for opening a store to fit the memory available to the process.
 pub(crate) fn fit(options: Options, config: &Config) -> Options {
     let measured = Measurement::of_process();
     // A save needs its snapshot until the end, however many keys clients change concurrently.

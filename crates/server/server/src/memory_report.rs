@@ -23,25 +23,27 @@ use crate::server::Server;
 #[derive(Debug, Default)]
 pub(crate) struct PeakMemory(AtomicU64);
 
-/// The bytes of memory that the parts of the server account for.
+/// The memory used by each component of the server, in bytes.
 pub(crate) struct Parts {
     pub index: u64,
     /// The buffers of clients other than replicas.
     pub clients: u64,
-    /// The buffers of replicas, and the backlog beyond its size that is kept because they lag.
+    /// The replicas' buffers, plus any backlog beyond the configured size that is retained because
+    /// they lag.
     pub replicas: u64,
     /// The replication backlog, up to `repl-backlog-size`.
     pub backlog: u64,
-    /// The changes that wait to be appended to the files of `BGREWRITEAOF`.
+    /// The size of the changes waiting to be appended to the files written by `BGREWRITEAOF`.
     pub append_only_buffer: u64,
-    /// The source code of cached scripts.
+    /// The size of the source code of all cached scripts.
     pub scripts: u64,
-    /// The source code of function libraries.
+    /// The size of the source code of all function libraries.
     pub functions: u64,
 }
 
 impl Parts {
-    /// Measures the parts, given the total of all connections, which includes those of replicas.
+    /// Measures each component. `connections` is the memory used by all connections, including
+    /// those of replicas.
     fn measure(server: &Server, store: &Stats, connections: usize) -> Parts {
         let feed = server.primary.feed.status();
         let of_replicas: usize = feed.replicas.iter().map(|it| it.client.memory()).sum();
@@ -87,10 +89,10 @@ pub(crate) struct MemoryReport {
     pub used: u64,
     /// The highest value that `used` has had.
     pub peak: u64,
-    /// The part of `used` that the keys cause.
+    /// The portion of `used` that is attributable to keys.
     pub dataset: u64,
     pub parts: Parts,
-    /// The Lua interpreters, which `used` does not include, as in Redis.
+    /// The memory used by Lua interpreters. As in Redis, it is not included in `used`.
     pub interpreters: u64,
     /// All heap memory that is accounted for: the parts, Lua, the record cache and search indexes.
     pub allocated: u64,
@@ -125,7 +127,7 @@ impl MemoryReport {
         }
     }
 
-    /// Returns the part of `used` that the keys do not cause.
+    /// Returns the portion of `used` that is not attributable to keys.
     pub fn overhead(&self) -> u64 {
         self.used - self.dataset
     }

@@ -26,12 +26,13 @@ use crate::server::Server;
 
 /// The interval between two checks of the watchdog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause between two tests of the disk.
+/// The interval between two test writes to the disk.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a test write: a whole page, so that the kernel need not read it first.
 const PROBE_BYTES: usize = 4096;
 
-/// A periodic thread that ends when this is dropped. It is never joined, as it may hang in a sync.
+/// A handle to a periodic thread, which exits when the handle is dropped. The thread is never
+/// joined, because it may be stuck in a sync.
 pub(crate) struct Periodic {
     _stop: mpsc::Sender<()>,
 }
@@ -50,7 +51,7 @@ impl Periodic {
     }
 }
 
-/// Lets `watchdog` watch the committer's thread and its syncs.
+/// Registers the committer's thread and its syncs with `watchdog`.
 fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
     let listener = Arc::clone(watchdog);
     sync_queue.report_sync_sizes_to(move |bytes| listener.allow_for_sync(bytes));
@@ -60,10 +61,11 @@ fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
     watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync().sample());
 }
 
-/// Registers the remaining counters of a server whose threads have started, and starts checking them.
+/// Registers the server's remaining progress counters and starts the thread that checks them. The
+/// server's threads must already be running.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Server) -> io::Result<Periodic> {
     let watchdog = Arc::clone(&server.watchdog);
     server.jobs.register_with(&watchdog);
@@ -101,10 +103,11 @@ fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
     }
 }
 
-/// Starts testing the disk of a server whose directory is on the real file system.
+/// Starts the thread that periodically tests the disk. The server's directory must be on the real
+/// file system.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<Periodic> {
     let progress = server.watchdog.track(Activity::Disk);
     let directory = server.data.directory().to_owned();
@@ -119,7 +122,8 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<Periodic> {
             let _running = progress.begin();
             if let Err(error) = probe(&mut file, &directory) {
                 tracing::error!(%error, directory = %directory.display(), "disk failed a test write");
-                // A failed test proves nothing, so the operation lasts until a test succeeds.
+                // A failed probe does not count as progress, so the watchdog sees the operation as
+                // running until a probe succeeds.
                 while sleep() && is_wanted() && probe(&mut file, &directory).is_err() {}
             }
         }
@@ -129,17 +133,18 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<Periodic> {
 /// Returns whether writes depend on syncs, and the disk is not already known to have failed. A failed
 /// disk is reported as such, and the server continues to answer reads.
 fn needs_probe(server: &Server) -> bool {
-    // A node always syncs, whatever its setting says.
+    // A cluster node always syncs, regardless of its durability setting.
     let syncs = server.cluster.is_some() || server.log.durability.get() != Durability::Os;
     syncs && !server.data.is_fenced() && !server.transience.is_active()
 }
 
-/// Overwrites one block of `file` and syncs it. The file is created if necessary, and has no name, so it
-/// never appears in a copy of the directory and is never left behind.
+/// Overwrites one block of `file` and syncs it. The file is created if necessary. It has no name,
+/// so it never appears in a copy of the directory and is never left behind.
 ///
 /// # Errors
-/// If the write or the sync fails for another reason than a lack of space, which is reported elsewhere. A file
-/// that cannot be created is no error either, because the store needs no new files in this directory.
+/// Fails if the write or the sync fails, unless the cause is a lack of space, which is reported
+/// elsewhere. Failure to create the file is not an error either, because the store needs no new
+/// files in this directory.
 fn probe(file: &mut Option<File>, directory: &Path) -> io::Result<()> {
     let file = match file {
         Some(file) => file,

@@ -7,10 +7,10 @@ use aryavarth_node::ClusterStatus;
 use aryavarth_topology::META_GROUP;
 use serde_json::{Map, Value, json};
 
-/// Returns the reply of `CLUSTER STATUS`. That of a sharded cluster is not converted.
+/// Returns the reply to `CLUSTER STATUS`. The status of a sharded cluster is returned unconverted.
 ///
 /// # Errors
-/// If the status cannot be represented as JSON.
+/// Fails if the status cannot be represented as JSON.
 pub(crate) fn cluster_status(status: &ClusterStatus) -> serde_json::Result<Value> {
     let mut converted = serde_json::to_value(status)?;
     let Some(data) = status.replicated_data() else { return Ok(converted) };

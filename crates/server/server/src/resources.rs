@@ -1,5 +1,5 @@
-//! Measures the memory and the volume several times a second, and applies the
-//! [budget](crate::memory_budget) that follows from them.
+//! Measures memory and disk usage several times a second, and applies the resulting
+//! [budget](crate::memory_budget).
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -13,20 +13,21 @@ use aryavarth_keyspace::eviction::room::Room;
 use crate::memory_budget::{Measurement, Planner};
 use crate::memory_files::MemoryFiles;
 
-/// Interval between two measurements. Until the next one, the page cache yields to other needs.
+/// Interval between measurements. The page cache absorbs any growth in between.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between two comparisons of the data with its limits, while writers could fill the rest of
-/// the memory within [`INTERVAL`].
+/// The shorter interval at which limits are checked when writers could exhaust the remaining memory
+/// within [`INTERVAL`].
 const SHORT_INTERVAL: Duration = Duration::from_millis(25);
 /// The number of entries that writers can add to the index within [`INTERVAL`].
 const NEAR: u64 = 1 << 20;
-/// For how long the budget keeps room for a large command, in case there are more of its size.
+/// How long the budget reserves memory after a large command, in case similar ones follow.
 const DEMAND_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Measures once, and starts the thread, which ends with the server. A worker must not do this: the
-/// cache may have to evict many records. The thread also calls `sample` with each measurement.
+/// Takes a first measurement and starts the monitoring thread, which also calls `sample` each time
+/// and runs until shutdown. This work is kept off the workers because shrinking the cache may evict
+/// many records.
 pub(crate) fn start(
     data: Arc<Data>,
     files: Arc<MemoryFiles>,
@@ -53,11 +54,12 @@ struct Watch {
     room: Room,
     /// The time of the last measurement, by the monotonic clock.
     measured_at: Duration,
-    /// The last write before that measurement.
+    /// Sequence number of the last write before the latest measurement.
     measured_version: Option<Sequence>,
-    /// The highest recent demand of clients in bytes, and the time at which it is forgotten.
+    /// The peak memory that clients have recently needed, in bytes, and the time at which that peak
+    /// expires.
     demand: (u64, Duration),
-    /// No warning is logged before this time of the monotonic clock.
+    /// Warnings are suppressed until this time on the monotonic clock.
     silent_until: Duration,
 }
 
@@ -67,8 +69,8 @@ impl Watch {
         if is_near || self.room.is_in_memory() { SHORT_INTERVAL } else { INTERVAL }
     }
 
-    /// Files in memory compete with the clients and the index, so they are measured more often while
-    /// they are written.
+    /// Returns whether a new measurement is due. In-memory files compete with clients and the
+    /// index, so they are measured more often while they are being written.
     fn is_due(&self, data: &Data) -> bool {
         clock::monotonic() >= self.measured_at + INTERVAL
             || self.room.is_in_memory() && self.measured_version != Some(data.last_version())
@@ -106,7 +108,8 @@ impl Watch {
 
     /// Logs a warning if the data has reached a limit of the machine, and returns whether it has.
     fn warn(&self, stats: &Stats, is_cache: bool) -> bool {
-        // A cache is mostly a little below its limits.
+        // Count anything within 1/64 of a limit as having reached it, because a cache usually stays
+        // slightly below its limits.
         let reached = |size: u64, limit: Option<u64>| limit.filter(|it| size > it - it / 64);
         let effect = if is_cache { "keys are evicted" } else { "writes are refused" };
         if let Some(limit) = reached(stats.keys, self.room.records) {

@@ -1,7 +1,8 @@
-//! Creates a store from a logical backup: a server without sockets runs the commands of a plan.
+//! Creates a store from a logical backup by running its commands on a private server that has no
+//! listeners.
 //!
-//! No key expires meanwhile, as a later command may extend its lifetime. Keys whose deadlines have passed
-//! expire when the store is opened again.
+//! No key expires during the restore, because a later command may extend its TTL. Keys whose
+//! deadlines have passed expire when the store is next opened.
 
 mod writer;
 
@@ -29,10 +30,10 @@ pub struct Restored {
     pub skipped: Vec<String>,
 }
 
-/// Restores the keys with `prefix` to a new directory.
+/// Restores the keys that start with `prefix` into a new directory.
 ///
 /// # Errors
-/// The directory has an incomplete store then, which the caller must remove.
+/// If the restore fails, the directory contains an incomplete store, which the caller must remove.
 pub fn restore(
     archive: &Archive,
     plan: &Plan,
@@ -43,7 +44,8 @@ pub fn restore(
     let settings = plan.settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
-    // The source may have accepted more arguments than the default.
+    // Lift the argument limit, because the backed-up server may have accepted more arguments than
+    // the default.
     let own = [("durability", "os"), ("max-arguments", "2147483647")];
     let flags = settings.chain(own).map(|(name, value)| (name.into(), value.into()));
     let sources = Sources { flags: flags.collect(), ..Sources::default() };
@@ -69,7 +71,8 @@ fn fill(
     if !prefix.is_empty() {
         keep_indexes_of(server, prefix)?;
     }
-    // Only now, as a key with the prefix may have been renamed from any other.
+    // Filter by prefix only after the replay, because any other key may have been renamed to a
+    // matching one.
     let snapshot = server.data.snapshot().map_err(failed)?;
     let mut kept = 0;
     let now = server.data.expiry_clock().running();
@@ -93,7 +96,8 @@ fn fill(
     Ok(Restored { keys: kept, skipped })
 }
 
-/// Keeps the indexes that may have keys with `prefix`. Functions belong to no key.
+/// Keeps only the indexes that may cover keys with `prefix`. Functions are dropped because they are
+/// not tied to any key.
 fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
     let overlaps = |other: &Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
     let changed = server.catalog.change(&server.data, &server.primary, |catalog| {
@@ -104,7 +108,8 @@ fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
     changed.map_err(failed)
 }
 
-/// Checks that an entry is one whole command. The server would wait for the rest of a shorter one.
+/// Checks that a backup entry is exactly one complete command. The server would wait indefinitely
+/// for the rest of a truncated one.
 pub(crate) fn check_command<'a>(decoder: &'a mut Decoder, entry: &'a [u8]) -> Result<Args<'a>> {
     match decoder.decode(entry, &Limits::REPLAYED) {
         Ok(Decoded::Request(length))

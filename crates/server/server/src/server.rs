@@ -65,12 +65,13 @@ use crate::stop;
 use crate::tls::Tls;
 use crate::transient::{Place, Transience, TransientDisk};
 
-/// How writes reach the disk. A node of a cluster uses only the metrics.
+/// The state used to make writes durable on a standalone server. A cluster node uses only the
+/// metrics.
 pub struct LogState {
     pub durability: Arc<DurabilityPolicy>,
     /// Batches that wait for a sync.
     pub sync_queue: Arc<SyncQueue>,
-    /// Set once the committer's thread has started.
+    /// The committer, which is set once its thread has started.
     pub committer: OnceLock<Arc<Committer>>,
     pub metrics: Arc<LogMetrics>,
 }
@@ -78,14 +79,14 @@ pub struct LogState {
 /// A running server.
 pub struct Server {
     pub config: Arc<LiveConfig>,
-    /// The keys.
+    /// The keyspace layer, through which all keys are accessed.
     pub data: Arc<Data>,
     pub log: LogState,
     pub(crate) transience: Transience,
     pub instance: Instance,
-    /// `None` for a single server.
+    /// This node's cluster state, or `None` on a standalone server.
     pub cluster: Option<Arc<Clustered>>,
-    /// Set if the cluster is a replicated server.
+    /// Additional state that is present only if the node belongs to a replicated server.
     pub(crate) replicated: Option<Replicated>,
     pub acl: AclStore,
     /// Cluster-wide settings and users.
@@ -94,35 +95,36 @@ pub struct Server {
     pub stats: Stats,
     pub(crate) peak_memory: PeakMemory,
     pub diagnostics: Diagnostics,
-    /// Sends clients messages without a request.
+    /// Delivers push messages to clients, such as Pub/Sub messages and invalidations.
     pub notifier: Arc<Notifier>,
-    /// Sends messages to other nodes.
+    /// Relays published messages to other nodes.
     pub(crate) relay: Arc<Relay>,
     pub(crate) parked_watches: ParkedWatches,
-    /// Threads for long work.
+    /// The thread pools for long-running work.
     pub jobs: Jobs,
     pub scripting: Scripting,
     pub(crate) catalog: CatalogStore,
     pub search: Indexer,
     /// The TLS configuration of new connections.
     pub tls: Tls,
-    /// Set if `CONFIG SET log-level` may change the log of this process.
+    /// A handle to the process's logger, present if `CONFIG SET log-level` may change it.
     pub(crate) logging: OnceLock<Logging>,
-    /// Set while the data of a Redis is loaded.
+    /// The progress of loading Redis data or replacing the dataset.
     pub loading: Arc<Loading>,
-    /// The Redis that this server follows.
+    /// This server's state as a replica of Redis.
     pub(crate) replica: Arc<Replica>,
-    /// The replicas that follow this server.
+    /// This server's state as a primary, including the replicas that follow it.
     pub(crate) primary: Primary,
     pub(crate) backups: BackupProgress,
     pub(crate) consumers: Consumers,
-    /// Checkpoints by `SAVE` and `BGSAVE`.
+    /// The state of the checkpoints written by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
     pub(crate) shutdown_clients: ShutdownClients,
     pub workers: Arc<Workers>,
-    /// Decides whether the threads and the disk complete their work.
+    /// Detects stalled threads and a hung disk.
     pub(crate) watchdog: Arc<Watchdog>,
-    /// Why the server stops, unless a client or a signal asked for it.
+    /// The error that forced a shutdown. It is unset if a client or a signal requested the
+    /// shutdown.
     shutdown_reason: OnceLock<NodeError>,
 }
 
@@ -138,16 +140,18 @@ impl Server {
         self.data.request_shutdown();
     }
 
-    /// As [`shutdown`](Server::shutdown), but a node first serves on while other nodes catch up.
+    /// Like [`shutdown`](Server::shutdown), but a cluster node keeps serving until the other nodes
+    /// have caught up.
     pub fn shutdown_when_safe(&self) {
         let Some(cluster) = &self.cluster else { return self.shutdown() };
         let data = Arc::clone(&self.data);
         cluster.stop_when_safe(move || data.request_shutdown());
     }
 
-    /// Starts a shutdown because the node cannot go on.
+    /// Starts a shutdown because of an error that prevents the node from continuing.
     pub fn shutdown_because(&self, why: NodeError) {
-        // Several groups of a node may report the same reason.
+        // Keep only the first reason, because several of the node's Raft groups may report the same
+        // one.
         if let Err(_known) = self.shutdown_reason.set(why) {
             return;
         }
@@ -161,7 +165,7 @@ impl Server {
         self.shutdown_reason.get()
     }
 
-    /// Number of requests to stop after which the server has gone on.
+    /// Returns the number of shutdown requests that were aborted.
     pub fn aborted_shutdowns(&self) -> u64 {
         self.primary.farewell.aborted()
     }
@@ -178,7 +182,7 @@ impl Server {
     /// Lets `CONFIG SET log-level` change the level of this log.
     pub fn set_logging(&self, logging: Logging) {
         logging.set_level(self.config.current().log_level);
-        // Only the first one is kept.
+        // If a logger is already registered, it is kept.
         let _ = self.logging.set(logging);
     }
     /// Reloads certificates, the cluster secret and users. Invalid files change nothing.
@@ -201,7 +205,7 @@ impl Server {
         notify(Progress::Ready);
     }
 
-    /// What an acknowledged write survives, in words for operators.
+    /// Describes the current durability guarantee for operators.
     pub fn durability_text(&self) -> String {
         if self.cluster.is_some() {
             return "always: an OK is on the disks of a majority".to_owned();
@@ -218,7 +222,7 @@ impl Server {
         }
     }
 
-    /// A directory on the volume of the store, for temporary files.
+    /// Returns a directory for temporary files on the same volume as the store.
     pub(crate) fn spool_directory(&self) -> PathBuf {
         match self.transience.disk().map(TransientDisk::place) {
             Some(Place::Volume(directory)) => directory.clone(),
@@ -227,20 +231,22 @@ impl Server {
         }
     }
 
-    /// What has become of the data after a shutdown, in words for operators.
+    /// Describes for operators what has happened to the data after a shutdown.
     pub fn farewell(&self) -> &'static str {
         if self.transience.is_active() { "no store is kept" } else { "all data is on disk" }
     }
 
-    /// Whether writes are refused because of `min-replicas-to-write`. The other voters of a replicated
-    /// server always count: no write is acknowledged without a majority.
+    /// Returns whether `min-replicas-to-write` currently rejects writes. The other voters of a
+    /// replicated server always count as replicas, because no write is acknowledged without a
+    /// quorum.
     #[inline]
     pub(crate) fn lacks_replicas(&self) -> bool {
         let missing = self.primary.feed.missing_replicas();
         missing > 0 && missing > self.replicated.as_ref().map_or(0, Replicated::other_voters)
     }
 
-    /// Whether `replica-serve-stale-data no` keeps this sender from the data.
+    /// Returns whether `replica-serve-stale-data no` currently denies this sender access to the
+    /// data.
     #[inline]
     pub(crate) fn hides_stale_data(&self, sender: Sender) -> bool {
         self.replica.refuses_writes()
@@ -249,14 +255,15 @@ impl Server {
             && self.lacks_link()
     }
 
-    /// In a cluster, only one node has the link. The followers of a replicated server ask that node.
+    /// Returns whether the replication link is down. In a cluster, only one node has the link, and
+    /// the followers of a replicated server defer to it.
     #[cold]
     fn lacks_link(&self) -> bool {
         let following = self.replica.following();
         following.map_or(self.data.is_sharded(), |it| it.link() != LinkState::Connected)
     }
 
-    /// Whether the node of a cluster has not started yet. Clients are answered `-LOADING` until then.
+    /// Returns whether this cluster node is still starting up, during which clients get `-LOADING`.
     pub fn is_starting(&self) -> bool {
         self.cluster.as_deref().is_some_and(Clustered::is_starting)
     }
@@ -271,12 +278,12 @@ impl Server {
         self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
     }
 
-    // --- who may come in ---
+    // --- connection admission ---
 
-    /// Checks whether a new connection is accepted.
+    /// Checks whether a new connection may be accepted.
     ///
     /// # Errors
-    /// The error reply to send before closing the connection.
+    /// Returns the error reply to send before closing the connection.
     pub fn admit(&self, origin: &Origin) -> std::result::Result<(), String> {
         self.clients.note(ConnectionEvent::Accepted);
         if self.clients.count() >= self.config.hot().max_clients() {
@@ -295,13 +302,13 @@ impl Server {
         Ok(())
     }
 
-    /// Whether connections from other machines are refused.
+    /// Returns whether protected mode rejects connections from other machines.
     pub fn is_protected(&self) -> bool {
         self.config.current().protected_mode == Switch::Yes
             && self.acl.default_login().needs_no_authentication()
     }
 
-    /// The size limits for requests of a session.
+    /// Returns the request size limits that apply to a session.
     pub fn request_limits(&self, session: &Session) -> Limits {
         if session.needs_login() {
             return Limits::UNAUTHENTICATED;
@@ -318,7 +325,7 @@ impl Server {
         }
     }
 
-    /// Resets the counters: `CONFIG RESETSTAT`.
+    /// Resets the statistics, as requested by `CONFIG RESETSTAT`.
     pub fn reset_stats(&self) {
         self.collect_peer_traffic();
         self.stats.reset(self.data.store_stats().expired_keys);
@@ -348,9 +355,10 @@ impl Server {
         if is_master { None } else { replicated.followed(session) }
     }
 
-    // --- who may write ---
+    // --- write admission ---
 
-    /// Called for each error reply. The offset of a replica must not pass a command that has failed.
+    /// Records an error reply. This must be called for every error, so that a replica's offset
+    /// never advances past a failed command.
     #[cold]
     pub(crate) fn note_error(&self, sender: Sender, error: &CommandError) {
         if sender == Sender::Server {
@@ -362,10 +370,11 @@ impl Server {
         }
     }
 
-    /// Checks whether a session may write. The writes of a source or a restore come from this server or another node.
+    /// Checks whether a sender may write. Replication and restores are exempt, because their writes
+    /// come from this server or another node.
     ///
     /// # Errors
-    /// If the server is a replica, or its data is being replaced.
+    /// Fails if the server is a replica, or if its dataset is being replaced.
     #[inline]
     pub(crate) fn check_writable(&self, sender: Sender) -> std::result::Result<(), CommandError> {
         match (self.replica.refuses_writes(), self.loading.is_replacing()) {

@@ -10,7 +10,7 @@ use aryavarth_connections::clients::ClientId;
 use aryavarth_connections::net::socket::Socket;
 use parking_lot::Mutex;
 
-/// The clients that wait for the end of the shutdown.
+/// The clients that are waiting for the shutdown to complete.
 #[derive(Default)]
 pub(crate) struct ShutdownClients(Mutex<State>);
 
@@ -18,21 +18,22 @@ pub(crate) struct ShutdownClients(Mutex<State>);
 struct State {
     /// The connected clients that have sent `SHUTDOWN`.
     requested: HashSet<ClientId>,
-    /// `None` unless a [`Release`] exists, because nothing would close the sockets otherwise.
+    /// The sockets kept open until shutdown completes. This is `None` unless a [`Release`] exists
+    /// to close them.
     held: Option<Vec<Socket>>,
 }
 
-/// Closes the held sockets when it is dropped.
+/// A guard that closes the held sockets on drop.
 pub(crate) struct Release<'c>(&'c ShutdownClients);
 
 impl ShutdownClients {
-    /// Allows sockets to be held until the result is dropped.
+    /// Allows sockets to be held until the returned guard is dropped.
     pub fn hold(&self) -> Release<'_> {
         self.0.lock().held = Some(Vec::new());
         Release(self)
     }
 
-    /// Notes that a client has sent `SHUTDOWN`.
+    /// Records that a client has sent `SHUTDOWN`.
     pub fn add(&self, client: ClientId) {
         self.0.lock().requested.insert(client);
     }

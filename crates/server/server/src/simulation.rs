@@ -1,4 +1,4 @@
-//! A node of a simulated cluster with its server: everything between the bytes of a client and the
+//! A complete node of a simulated cluster, covering everything from a client's bytes down to the
 //! disk.
 //!
 //! ```text
@@ -42,23 +42,23 @@ use crate::worker::serve_simulated;
 /// The parameters of a simulated server.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Its directory.
+    /// The node's data directory.
     pub data_dir: DataDir,
-    /// Its settings.
+    /// The server's configuration.
     pub config: Config,
-    /// The options of its store.
+    /// The options for opening the node's store.
     pub store: Options,
-    /// Its address for other nodes.
+    /// The address on which other nodes reach this one.
     pub peer: SocketAddr,
-    /// Its address for clients.
+    /// The address on which clients reach this node.
     pub client: Address,
     /// The timeouts of the cluster.
     pub timing: Timing,
-    /// The cluster version of its release.
+    /// The newest cluster version that the simulated release supports.
     pub newest_version: ClusterVersion,
-    /// Whether it resumes, founds or joins its cluster.
+    /// Whether the node resumes, bootstraps or joins a cluster.
     pub start: Start,
-    /// Its simulated environment.
+    /// The node's simulated environment.
     pub simulated: Simulated,
 }
 
@@ -78,15 +78,15 @@ pub struct SimServer {
 }
 
 impl SimServer {
-    /// Starts a server on the current machine. Waits until its store is open or replaced. As with
-    /// [`ClusterNode::start`], it is a member when this returns if it was one before or founds a
-    /// cluster. Otherwise it keeps trying to join.
+    /// Starts a server on the current simulated machine, and waits until its store has been opened
+    /// or replaced. As with [`ClusterNode::start`], a node that was already a member or bootstraps
+    /// a cluster is a member on return. Any other node keeps trying to join.
     ///
     /// # Errors
-    /// What keeps it from serving.
+    /// Returns the error that prevents the server from starting.
     ///
     /// # Panics
-    /// If there is no current machine.
+    /// Panics if there is no current machine.
     pub async fn start(setup: Setup) -> Result<SimServer> {
         let machine = Host::current().expect("a simulated server is started on its machine");
         let Setup {
@@ -148,39 +148,39 @@ impl SimServer {
         let context = NodeContext { options: Arc::new(options), store, shards, views, host };
         let node = ClusterNode::start_simulated(context, start).await?;
         if let Some(cluster) = &server.cluster {
-            // It is started once.
+            // This cannot fail, because the node is started only once.
             let _ = cluster.node.set(node);
         }
         Ok(SimServer { server, waker })
     }
 
-    /// `None` until the node has started.
+    /// Returns the cluster node, or `None` until it has started.
     pub fn node(&self) -> Option<&Arc<ClusterNode>> {
         self.server.cluster.as_deref()?.node.get()
     }
 
-    /// Its id; `None` while it belongs to no cluster.
+    /// Returns the node's ID, or `None` while it belongs to no cluster.
     pub fn id(&self) -> Option<NodeId> {
         Some(self.node()?.member()?.id())
     }
 
-    /// The newest topology that it knows.
+    /// Returns the latest topology known to this node.
     pub fn topology(&self) -> Option<Arc<Topology>> {
         self.node()?.member()?.topology()
     }
 
-    /// The state of the cluster, as it shows it.
+    /// Returns the cluster summary as this node reports it.
     pub fn summary(&self) -> Option<Summary> {
         Some(self.server.cluster.as_deref()?.views.newest().summary.clone())
     }
 
-    /// Why its `/readyz` would answer 503, if so.
+    /// Returns the reason why `/readyz` would answer 503, or `None` if the node is ready.
     pub fn readiness_problem(&self) -> Option<String> {
         let stall = self.server.watchdog.stall().map(|stall| stall.to_string());
         stall.or_else(|| crate::admin::cluster_problem(self.server.cluster.as_deref()?))
     }
 
-    /// The shard of a key, as far as the node knows.
+    /// Returns the shard that owns `key`, according to this node.
     pub fn shard_of(&self, key: &[u8]) -> Option<ShardId> {
         Some(aryavarth_node::reserved::group_of(
             self.server.cluster.as_deref()?.shards.slots(),
@@ -188,7 +188,7 @@ impl SimServer {
         ))
     }
 
-    /// The group of a shard, if this node has a replica.
+    /// Returns a shard's Raft group, if this node holds a replica of it.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
         self.server.cluster.as_deref()?.shards.of(shard).group()
     }
@@ -197,11 +197,11 @@ impl SimServer {
         self.server.data.store_for_tests()
     }
 
-    /// Limits its data to so many bytes less than there are, so that it evicts keys that expire. `None` ends
-    /// the limit.
+    /// Sets `maxmemory` to `excess` bytes below the current data size, so that keys with a TTL are
+    /// evicted. `None` removes the limit.
     ///
     /// # Panics
-    /// If the settings are refused.
+    /// Panics if the settings are rejected.
     pub fn limit_data(&self, excess: Option<u64>) {
         let set = |limit: u64, policy: &str| {
             let limit = limit.to_string();
@@ -211,7 +211,7 @@ impl SimServer {
             set.expect("the values are valid");
         };
         let Some(excess) = excess else { return set(0, "noeviction") };
-        // The data is counted only while there is a limit.
+        // Set a huge limit first, because the data size is tracked only while there is a limit.
         set(i64::MAX as u64, "volatile-random");
         while self.store().is_counting() {
             self.store().count_some(4096);
@@ -220,20 +220,20 @@ impl SimServer {
         set(size.saturating_sub(excess).max(1), "volatile-random");
     }
 
-    /// Why its store accepts no more writes, if so.
+    /// Returns the error that stopped the store from accepting writes, if any.
     pub fn failure(&self) -> Option<aryavarth::Error> {
         self.node()?.member()?.failure()
     }
 
-    /// Why it wants its process to end, if so.
+    /// Returns the error for which the server wants its process to exit, if any.
     pub fn shutdown_reason(&self) -> Option<&NodeError> {
         self.server.shutdown_reason()
     }
 
-    /// Sends a request of an operator.
+    /// Sends an administrative request to the cluster.
     ///
     /// # Errors
-    /// Why it was refused.
+    /// Returns the reason if the request is rejected.
     pub async fn request(&self, request: AdminRequest) -> std::result::Result<(), NodeError> {
         let node = self.node().ok_or(NodeError::NoCluster)?;
         node.send_admin_request(request).await
@@ -247,7 +247,7 @@ impl SimServer {
         }
     }
 
-    /// Opens a connection to it.
+    /// Opens a client connection to this server.
     pub fn connect(&self) -> ClientEnd {
         let (wire, client) = Wire::new(Arc::clone(&self.waker));
         let origin = Origin::File("simulation".into());

@@ -1,4 +1,4 @@
-//! Start and graceful shutdown of a server.
+//! Server startup and graceful shutdown.
 //!
 //! ```text
 //!  start: settings ─▶ store ─▶ users ─▶ listeners ─▶ workers, committer, jobs, admin ─▶ ready
@@ -49,7 +49,8 @@ use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
 use crate::{backup, consumers, memory_budget, memory_report, replacement, resources};
 
-/// The outcome of a load. An error comes with the files for which a store was created.
+/// The outcome of loading Redis data. An error includes the files for which an incomplete store was
+/// created, if any.
 type Loaded = std::result::Result<(), (LoadError, Option<Found>)>;
 
 pub struct Running {
@@ -61,9 +62,10 @@ pub struct Running {
     backups: Option<backup::Threads>,
     admin: Option<Admin>,
     sentinel: Option<Sentinel>,
-    /// Loads the data of a Redis.
+    /// The thread that loads Redis data files at startup, if there are any.
     load: Option<JoinHandle<Loaded>>,
-    /// Runs until the end of the shutdown, during which the service manager may still expect keep-alives.
+    /// The watchdog thread. It runs until shutdown completes, because the service manager may still
+    /// expect keep-alives.
     _monitor: Option<Periodic>,
     disk_probe: Option<Periodic>,
 }
@@ -73,7 +75,7 @@ impl Running {
         &self.server
     }
 
-    /// The address of the admin endpoint, if there is one.
+    /// Returns the address of the admin endpoint, if there is one.
     pub fn admin_address(&self) -> Option<SocketAddr> {
         self.admin.as_ref().map(Admin::address)
     }
@@ -83,11 +85,11 @@ impl Running {
         notify(Progress::Ready);
     }
 
-    /// Waits until the server is asked to stop. Then sends the remaining replies, commits all
-    /// writes, writes a checkpoint and closes the store.
+    /// Blocks until a shutdown is requested. Then sends the remaining replies, commits all writes,
+    /// writes a checkpoint and closes the store.
     ///
     /// # Errors
-    /// [`Error::Store`] if the last writes may not be durable.
+    /// Returns [`Error::Store`] if the last writes may not be durable.
     pub fn wait(self) -> Result<()> {
         let _waiting_clients = self.server.shutdown_clients.hold();
         self.server.data.shutdown().wait();
@@ -101,7 +103,7 @@ impl Running {
         }
         self.server.watchdog.stop();
         drop(self.disk_probe);
-        // Its subscribers have learned of the new leader by now.
+        // The Sentinel port can close now, because its subscribers have learned of the new leader.
         drop(self.sentinel);
         self.server.data.begin_closing();
         self.server.jobs.refuse_all_waiting();
@@ -139,7 +141,8 @@ impl Running {
         {
             tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
         }
-        // After the checkpoint: a service manager may not wait for the end of a long save.
+        // Save only after the checkpoint, because a service manager might not wait for a long save
+        // to finish.
         let saved = match self.server.shutdown_reason() {
             None => schedule::at_shutdown(&self.server),
             Some(_) => Ok(()),
@@ -149,7 +152,7 @@ impl Running {
             Ok(()) => tracing::info!("stopped: {}", self.server.farewell()),
             Err(error) => tracing::error!(%error, "the store was not closed cleanly"),
         }
-        // The admin endpoint answers until here.
+        // The admin endpoint stays available until the store has been closed.
         drop(self.admin);
         let load = self.load.map(|load| load.join().expect("the load does not panic"));
         if let Some(Err((error, found))) = load {
@@ -159,7 +162,8 @@ impl Running {
             return Err(old_data(error));
         }
         match self.server.shutdown_reason() {
-            // This reason explains more than the errors that followed from it.
+            // Report the original cause of the shutdown rather than the errors that followed from
+            // it.
             Some(why) => Err(why.clone().into()),
             None => {
                 closed?;
@@ -185,12 +189,12 @@ pub fn serves_clients() -> bool {
 /// Starts a server.
 ///
 /// # Errors
-/// Why it cannot serve.
+/// Returns the error that prevents the server from starting.
 pub fn start(config: Config, sources: &Sources) -> Result<Running> {
     start_node(config, sources, Start::Resume)
 }
 
-/// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
+/// Starts a server. `start` determines whether the node resumes, bootstraps or joins a cluster.
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
     let probe = monitor::start_disk_probe(&running.server);
@@ -198,7 +202,7 @@ pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Run
     Ok(running)
 }
 
-/// As [`start_node`], for tests that wrap the real disk.
+/// Like [`start_node`], but uses the given disk, so that tests can wrap the real one.
 pub fn start_node_on(
     disk: Arc<dyn Disk>,
     mut config: Config,
@@ -259,7 +263,7 @@ pub fn start_node_on(
     Ok(running)
 }
 
-/// Starts a single server that keeps nothing.
+/// Starts a standalone server without persistence.
 fn start_transient(
     disk: Arc<TransientDisk>,
     config: Config,
@@ -282,8 +286,8 @@ fn start_transient(
     Ok(running)
 }
 
-/// Starts the threads that only a single server has. The server stops if `load` fails. A replica follows
-/// its primary after it.
+/// Starts the threads specific to a standalone server. The server shuts down if `load` fails, and a
+/// replica connects to its primary only after loading.
 fn start_single(
     running: &mut Running,
     load: Option<impl FnOnce(&Arc<Server>) -> Loaded + Send + 'static>,
@@ -296,7 +300,8 @@ fn start_single(
     let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
     let load = thread.spawn(move || {
         match load(&server) {
-            // The next start begins again.
+            // A load interrupted by shutdown is not an error, because the next startup begins it
+            // again.
             Err(_) if server.data.shutdown().is_requested() => return Ok(()),
             loaded => loaded.inspect_err(|_| server.shutdown())?,
         }
@@ -310,7 +315,8 @@ fn start_single(
     Ok(())
 }
 
-/// Fails if the directory has the data of a Redis and no store: a node would start empty beside it.
+/// Fails if the directory contains Redis data but no store, because a cluster node would ignore
+/// that data and start empty.
 fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Result<()> {
     let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
         return Ok(());
@@ -330,7 +336,8 @@ fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Resu
     )))
 }
 
-/// Mapped files would use up a limited address space as the data grows, and the next allocation would end the process.
+/// Returns the real disk, without memory mapping if the address space is limited. Mapped files
+/// would eventually exhaust it, and the next allocation would abort the process.
 fn os_disk() -> OsDisk {
     let Some(bytes) = process::address_space() else { return OsDisk::new() };
     tracing::warn!(
@@ -387,13 +394,15 @@ fn launch(
         Error::OldData(format!("cannot complete the replacement of the data: {error}"))
     })?;
     prepare(&server);
-    // A transient store does not lock the directory, so the copy may be that of another server.
+    // A transient store does not lock the directory, so a leftover store copy may belong to another
+    // server.
     if !server.transience.is_active() {
         rdb_files::remove_store_copy(server.data.directory());
     }
     let is_primary = server.cluster.is_none() && !server.replica.refuses_writes();
     let inheritance = is_primary.then(|| succession::at_start(&server)).flatten();
-    // Not before the store is open: a refused client asks the next node, an accepted one waits.
+    // Open the Sentinel port only after the store. A client whose connection is refused tries the
+    // next node, whereas an accepted one would wait.
     let sentinel = Sentinel::start(&server)?;
     hold_clients(server.cluster.as_deref(), &server.shared);
     SERVES_CLIENTS.fetch_or(server.cluster.is_none(), Ordering::SeqCst);
@@ -444,7 +453,8 @@ fn launch(
     })
 }
 
-/// Starts a single server without sockets, for its own connections. No key expires in it.
+/// Starts a standalone server that has no listeners and serves only its own connections. Keys never
+/// expire on it.
 pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
     let tls = Tls::new(tls::load(&config)?);
     let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
@@ -477,7 +487,7 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> 
     };
     let indexing = start("aryavarth-index", |server| {
         aryavarth_indexer::keep_current(&server.data, &server.search, || {
-            // Commands report an error of the catalog.
+            // Catalog errors are ignored here because commands report them.
             let catalog = server.catalog.current(&server.data).ok()?;
             Some(catalog.indexes.values().cloned().collect())
         });
@@ -488,7 +498,8 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> 
     ])
 }
 
-/// Logs the start, unless a person started the server in a terminal: `main` greets that person.
+/// Logs the startup message and any configuration warnings. In a terminal, `main` prints a greeting
+/// instead of that message.
 fn log_start(server: &Server, admin: Option<&Admin>) {
     let config = server.config.current();
     if config.log_format == LogFormat::Json || !std::io::stderr().is_terminal() {
@@ -522,7 +533,7 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
     }
 }
 
-/// Logs which options of Redis have no effect.
+/// Logs the Redis options that have no effect on this server.
 fn log_options(options: &RedisOptions) {
     for note in &options.notes {
         tracing::warn!("{note}");
@@ -542,7 +553,7 @@ pub(crate) fn assemble(
     mut tls: Tls,
     start: &Start,
 ) -> Result<(Arc<Server>, Option<NodeBuilder>)> {
-    // Messages name the absolute path.
+    // Make the directory absolute so that messages show the full path.
     config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
     // The committer syncs the log, so the store need not.
     let data_dir = DataDir::on(Arc::clone(&disk), &config.dir);
@@ -566,7 +577,8 @@ pub(crate) fn assemble(
             NodeBuilder::new(node, runtime, store.clone(), &log_metrics);
         (store, Some(node_builder), write_queues, Some(cluster))
     } else {
-        // With a position, nothing may expire before the server knows its role.
+        // If the store has a replication position, no key may expire until the server knows whether
+        // it is a replica.
         let store = KvStore::open_with(&config.dir, options.timekeeper(Timekeeper::Cluster))?;
         if !Position::exists_in(&store) {
             store.clock().set(0);

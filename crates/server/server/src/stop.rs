@@ -15,24 +15,25 @@ use crate::rdb_files::state::FinalSave;
 use crate::rdb_files::{self, AtShutdown};
 use crate::server::Server;
 
-/// Whether the server waits for replicas before it stops.
+/// Returns whether this shutdown must wait for replicas.
 pub(crate) fn waits(server: &Server, flags: &ShutdownFlags) -> bool {
     !flags.has(ShutdownFlag::Now) && farewell::is_needed(server)
 }
 
-/// Takes all steps. Blocks if the server [waits] or saves.
+/// Performs all steps that precede a shutdown. Blocks if the server [waits] for replicas or saves.
 ///
 /// # Errors
-/// Why the server goes on.
+/// Returns the reason if the shutdown was cancelled.
 pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
     let paused = waits(server, flags).then(|| farewell::wait(server)).transpose()?;
     conclude(server, flags, paused)
 }
 
-/// Takes the steps after the wait. Blocks only if the server has waited, or saves.
+/// Performs the shutdown steps that follow the wait for replicas. Blocks only if there was such a
+/// wait or a save is needed.
 ///
 /// # Errors
-/// Why the server goes on.
+/// Returns the reason if the shutdown was cancelled.
 pub(crate) fn conclude(
     server: &Server,
     flags: &ShutdownFlags,
@@ -48,7 +49,7 @@ pub(crate) fn conclude(
     Ok(())
 }
 
-/// As [`run`], but leaves the calling thread free for a second signal.
+/// Like [`run`], but uses a new thread so that the caller can handle a second signal.
 pub(crate) fn after_signal(server: &Arc<Server>, flags: ShutdownFlags) {
     let own = Arc::clone(server);
     let started = std::thread::Builder::new().name("aryavarth-stop".to_owned()).spawn(move || {
@@ -61,12 +62,14 @@ pub(crate) fn after_signal(server: &Arc<Server>, flags: ShutdownFlags) {
     }
 }
 
-/// Tries the save that the flags ask for. Returns what they decide on the RDB file.
+/// Performs any save that `flags` request, and returns whether they require or forbid a final RDB
+/// file.
 fn final_save(server: &Server, flags: &ShutdownFlags) -> Result<Option<FinalSave>, CommandError> {
     if !flags.has(ShutdownFlag::Save) {
         return Ok(flags.has(ShutdownFlag::NoSave).then_some(FinalSave::Never));
     }
-    // Incomplete data must not replace the file, nor keep the server from stopping.
+    // Skip the save while loading, because incomplete data must neither replace the file nor
+    // prevent the shutdown.
     if server.loading.is_active() {
         tracing::warn!("RDB file not written: the data is being loaded");
         return Ok(Some(FinalSave::Never));
@@ -74,7 +77,8 @@ fn final_save(server: &Server, flags: &ShutdownFlags) -> Result<Option<FinalSave
     server.checkpoints.begin_next();
     match rdb_files::save(server, AtShutdown::Abort) {
         Ok(()) => Ok(Some(FinalSave::Always)),
-        // The shutdown tries again, so that the exit code reports a lasting failure.
+        // With `FORCE`, the save is retried during shutdown so that the exit code reports a
+        // persistent failure.
         Err(_) if flags.has(ShutdownFlag::Force) => Ok(Some(FinalSave::Always)),
         Err(error) => Err(error),
     }

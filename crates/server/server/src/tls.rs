@@ -1,4 +1,4 @@
-//! TLS: reads the files that the settings name, and reloads them.
+//! Loads and reloads the TLS certificates and keys named in the settings.
 //!
 //! ```text
 //!  tls-cert-file ─┐
@@ -10,7 +10,8 @@
 //! ```
 //!
 //! # Invariant
-//! New connections use files that were loaded together. If one of them is invalid, none is used.
+//! New connections always use a set of files that were loaded together. If any file in a set is
+//! invalid, none of them takes effect.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ use self::expiry::Expiries;
 /// Why the TLS settings cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsProblem {
-    /// The setting that names the file.
+    /// The setting that refers to the invalid file.
     pub setting: &'static str,
     /// The file.
     pub path: PathBuf,
@@ -54,12 +55,12 @@ impl Display for TlsProblem {
 pub struct Tls {
     clients: Option<SharedTls>,
     peers: Option<PeerTls>,
-    /// The expiry of the certificates.
+    /// The expiration times of the loaded certificates.
     expiries: Expiries,
 }
 
 impl Tls {
-    /// `clients` is `None` if there is no TLS for clients.
+    /// Creates the TLS state. `clients` is `None` if TLS is disabled for client connections.
     pub fn new(clients: Option<Arc<ServerConfig>>) -> Tls {
         let clients = clients.map(|config| Arc::new(RwLock::new(config)));
         Tls { clients, peers: None, expiries: Expiries::default() }
@@ -70,17 +71,17 @@ impl Tls {
         Tls { peers, ..self }
     }
 
-    /// The configuration for listeners. It follows later changes.
+    /// Returns the configuration handle for listeners, which reflects later reloads.
     pub fn shared(&self) -> Option<SharedTls> {
         self.clients.clone()
     }
 
-    /// Whether nodes talk to one another over TLS.
+    /// Returns whether connections between nodes use TLS.
     pub fn secures_peers(&self) -> bool {
         self.peers.is_some()
     }
 
-    /// Changes the configuration for new connections of clients.
+    /// Replaces the TLS configuration for new client connections.
     pub fn replace(&self, config: &Config, loaded: Arc<ServerConfig>) {
         if let Some(clients) = &self.clients {
             *clients.write() = loaded;
@@ -89,10 +90,10 @@ impl Tls {
         self.expiries.note_clients(config);
     }
 
-    /// Changes the certificates for new connections between nodes.
+    /// Replaces the certificates for new connections between nodes.
     ///
     /// # Errors
-    /// The file that is invalid. Nothing has changed then.
+    /// Fails without changing anything if a file is invalid. The error identifies the file.
     pub fn renew_peers(&self, config: &Config, loaded: Certificates) -> Result<(), TlsProblem> {
         if let Some(peers) = &self.peers {
             peers.renew(loaded).map_err(|error| peer_problem(config, error))?;
@@ -102,7 +103,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Reloads the files for clients and those between nodes. Of each group, uses all or none.
+    /// Reloads the TLS files for client and peer connections. Each of the two sets is applied
+    /// completely or not at all.
     pub fn reload(&self, config: &Config) {
         let keep = |TlsProblem { setting, path, detail }: TlsProblem| {
             let file = path.display();
@@ -125,7 +127,7 @@ impl Tls {
     }
 }
 
-/// A file, and the setting that names it.
+/// The path of a TLS file, along with the name of its setting for use in error messages.
 #[derive(Clone, Copy)]
 pub(crate) struct Named<'a> {
     pub setting: &'static str,
@@ -175,11 +177,12 @@ impl<'a> Named<'a> {
     }
 }
 
-/// The TLS configuration for clients; `None` without `tls-port`. An expired certificate is used
-/// with a warning: clients decide whether to accept it, and no server would be worse.
+/// Loads the TLS configuration for clients, or returns `None` if `tls-port` is not set. An expired
+/// certificate only causes a warning, because clients can decide whether to accept it and refusing
+/// to start would be worse.
 ///
 /// # Errors
-/// The file that is invalid.
+/// Fails if a certificate or key file is invalid. The error identifies the file.
 pub fn load(config: &Config) -> Result<Option<Arc<ServerConfig>>, TlsProblem> {
     if config.tls_port == 0 {
         return Ok(None);
@@ -197,7 +200,7 @@ pub fn load(config: &Config) -> Result<Option<Arc<ServerConfig>>, TlsProblem> {
     Ok(Some(Arc::new(built.map_err(|error| unusable(certificate, key, error))?)))
 }
 
-/// Determines which of the two files is invalid.
+/// Attributes a `rustls` error to either the certificate file or the key file.
 fn unusable(certificate: Named<'_>, key: Named<'_>, error: rustls::Error) -> TlsProblem {
     match error {
         rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -210,10 +213,11 @@ fn unusable(certificate: Named<'_>, key: Named<'_>, error: rustls::Error) -> Tls
     }
 }
 
-/// The certificates between nodes; `None` if these use no TLS.
+/// Loads the certificates for connections between nodes, or returns `None` if peer TLS is not
+/// configured.
 ///
 /// # Errors
-/// The file that is invalid.
+/// Fails if a file is invalid or only some of the three files are configured.
 pub fn load_peers(config: &Config) -> Result<Option<Certificates>, TlsProblem> {
     let [certificate, key, authority] = peer_files(config);
     match [certificate, key, authority].map(|file| file.path != Path::new("")) {
@@ -233,10 +237,11 @@ pub fn load_peers(config: &Config) -> Result<Option<Certificates>, TlsProblem> {
     }
 }
 
-/// The TLS configuration between nodes, if the settings ask for it.
+/// Builds the TLS configuration for connections between nodes, or returns `None` if peer TLS is not
+/// configured.
 ///
 /// # Errors
-/// The file that is invalid.
+/// Fails if a certificate or key file is invalid. The error identifies the file.
 pub fn secure_peers(config: &Config) -> Result<Option<PeerTls>, TlsProblem> {
     let secured = load_peers(config)?.map(PeerTls::new).transpose();
     secured.map_err(|error| peer_problem(config, error))
@@ -247,7 +252,8 @@ fn peer_problem(config: &Config, error: rustls::Error) -> TlsProblem {
     unusable(certificate, key, error)
 }
 
-/// The certificate of the node, its key, and the authorities of other nodes.
+/// Returns the peer TLS files: this node's certificate, its key, and the CA bundle for verifying
+/// other nodes.
 fn peer_files(config: &Config) -> [Named<'_>; 3] {
     [
         Named::of("peer-tls-cert-file", config.peer_tls_cert_file.as_ref()),
@@ -264,7 +270,7 @@ fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
     config.tls_protocols.iter().map(known).collect()
 }
 
-/// Verifies the certificates of clients.
+/// Builds the client certificate verifier selected by `tls-auth-clients`.
 fn verifier(config: &Config) -> Result<Arc<dyn ClientCertVerifier>, TlsProblem> {
     if config.tls_auth_clients == ClientCertificates::No {
         return Ok(WebPkiClientVerifier::no_client_auth());

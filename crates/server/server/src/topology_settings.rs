@@ -1,4 +1,5 @@
-//! The settings in the topology of a cluster. Each node gets them with its heartbeats.
+//! Reads and updates the settings stored in the cluster topology, which reaches every node through
+//! heartbeats.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING};
 use aryavarth_node::{AdminRequest, Clustered};
@@ -6,19 +7,20 @@ use aryavarth_replication::Timeout;
 
 use crate::cluster_adapters::command_error;
 
-/// How long to wait until this node knows a new value.
+/// How long to wait for an updated value to become visible on this node.
 const NEWS_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// Maximum number of attempts to change a value that other nodes change too.
+/// Maximum number of attempts to update a value that other nodes are changing concurrently.
 const ATTEMPTS: usize = 8;
 
 pub(crate) fn get(cluster: &Clustered, name: &str) -> Option<String> {
     cluster.views.newest().topology.as_ref()?.settings().get(name).cloned()
 }
 
-/// Has the leader of the meta group replace a value, and waits until this node knows of that.
+/// Asks the leader of the meta group to compare and swap a value, and waits for the change to
+/// become visible on this node.
 ///
 /// # Errors
-/// If the value is no longer `old`, or the meta group has no leader.
+/// Fails if the value is no longer `old`, or if the meta group has no leader.
 pub(crate) fn replace(
     cluster: &Clustered,
     name: &str,
@@ -35,10 +37,10 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Asks the leader of the meta group whether a setting has this value.
+/// Confirms with the leader of the meta group that a setting has the given value.
 ///
 /// # Errors
-/// If it has another one, or the meta group has no leader.
+/// Fails if the value is different, or if the meta group has no leader.
 pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> CommandResult {
     let old = Some(value.clone());
     let new = Some(value);
@@ -46,11 +48,11 @@ pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> Command
     cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(command_error)
 }
 
-/// Replaces a value by the one that `compute` returns. Starts again if another node has changed the
-/// value meanwhile, or this node did not know the newest one.
+/// Replaces a value with the result of `compute`, retrying if it was changed concurrently or this
+/// node's copy was stale.
 ///
 /// # Errors
-/// That of `compute`, or if the meta group has no leader.
+/// Fails if `compute` fails, or if the meta group has no leader.
 pub(crate) fn update(
     cluster: &Clustered,
     name: &str,
@@ -67,14 +69,15 @@ pub(crate) fn update(
     outcome
 }
 
-/// Sends the newest topology to all nodes that answer. The others get it with their heartbeats.
+/// Sends the latest topology to all reachable nodes. The others receive it later through
+/// heartbeats.
 pub(crate) fn broadcast(cluster: &Clustered) {
     if let Some((node, member)) = cluster.node.get().and_then(|it| Some((it, it.member()?))) {
         node.handle().block_on(member.broadcast_topology());
     }
 }
 
-/// Waits until this node knows another value than `old`. Returns whether it does.
+/// Waits until this node sees a value other than `old`. Returns `false` on timeout.
 fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
     cluster.views.await_view(cluster.timing.of(NEWS_TIMEOUT), |view| {
         let value = view.topology.as_ref().and_then(|topology| topology.settings().get(name));

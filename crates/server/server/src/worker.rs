@@ -1,4 +1,7 @@
-//! Workers: threads with an event loop, each of which serves some of the connections.
+//! Workers: event loop threads, each of which serves a subset of the connections.
+//!
+//! One iteration of the loop is called a round. The writes of all connections served in a round are
+//! proposed together, so they share the cost of a commit.
 //!
 //! ```text
 //!  a round:  wait for events
@@ -7,16 +10,17 @@
 //!            each connection: send the replies that may go out
 //! ```
 //!
-//! A round ends after about a millisecond, and the next one continues with what is left. So thousands of
-//! clients with work at the same moment do not delay the replies of the first ones.
+//! A round ends after about a millisecond, and the next one continues with the remaining work. When
+//! thousands of clients are active at once, the first ones therefore get their replies without
+//! waiting for all the others.
 //!
-//! A connection stays with its worker. A worker never blocks: other threads do long work, and the
-//! connection waits meanwhile.
+//! A connection always stays on the same worker. A worker never blocks: long-running work goes to
+//! other threads while the connection waits.
 //!
 //! # Invariants
 //! - A reply that depends on a batch is sent only after the batch has completed.
 //! - Replies are sent in the order of their requests.
-//! - Everything that a client can make the server keep in memory has a limit.
+//! - Everything that a client can make the server keep in memory is bounded.
 
 mod accept;
 mod checks;
@@ -84,13 +88,13 @@ use crate::run::Turn;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
-/// The token of the waker.
+/// The poll token with which other threads wake the worker.
 const WAKER: Token = Token(usize::MAX);
-/// Listeners have the tokens from here to `WAKER`.
+/// The first poll token used for listeners, whose range extends up to `WAKER`.
 const FIRST_LISTENER: usize = usize::MAX - 1024;
-/// Interval of the checks for timeouts and limits.
+/// Interval between the periodic checks of timeouts and limits.
 const TICK: Duration = Duration::from_millis(100);
-/// Longest time for one kind of work in a round, if it can be interrupted.
+/// Time slice for each kind of interruptible work within one event loop iteration.
 const STEP: Duration = Duration::from_millis(1);
 
 pub struct Worker {
@@ -98,11 +102,11 @@ pub struct Worker {
     server: Arc<Server>,
     acceptor: Acceptor,
     connections: Connections,
-    /// Messages of other threads that were received and not handled yet.
+    /// Messages from other threads that have been received but not yet handled.
     inbox: VecDeque<Message>,
     deliveries: Deliveries,
     subscription_check: SubscriptionCheck,
-    /// Connections that wait for a moment, or for the end of an obstacle.
+    /// Connections that are waiting for a deadline or for an obstacle to clear.
     blocked: Vec<usize>,
     scratch: Vec<u8>,
     ahead: Ahead,
@@ -111,18 +115,19 @@ pub struct Worker {
     /// The queues to flush at the end of the round.
     touched: TouchedQueues,
     last_check: Duration,
-    /// Proves to the watchdog that the event loop runs.
+    /// The progress counter that shows the watchdog that the event loop is running.
     progress: Arc<Progress>,
     /// Whether clients have yet to be notified of keys that have expired.
     has_expired_keys: bool,
 }
 
-/// Who commits the writes of a round.
+/// Which thread commits the writes proposed in an event loop iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Commit {
-    /// The worker, because all its clients wait for the commit.
+    /// The worker commits the writes itself, because all of its active clients are waiting for them
+    /// anyway.
     Here,
-    /// The committer's thread or a majority; or there is nothing to commit.
+    /// The committer thread or a Raft quorum commits the writes, or there is nothing to commit.
     Elsewhere,
 }
 
@@ -149,7 +154,8 @@ pub(crate) fn prepare_workers(
 }
 
 impl Worker {
-    /// One worker gets all `listeners`, and distributes the connections.
+    /// Creates a worker. One worker is given all the `listeners`, and distributes new connections
+    /// among the others and itself.
     pub fn new(
         number: usize,
         server: Arc<Server>,
@@ -189,7 +195,7 @@ impl Worker {
         self.connections.handle.end();
     }
 
-    /// Waits for events, at most for `longest`, and handles them.
+    /// Waits up to `longest` for events, and handles them.
     fn poll_once(&mut self, events: &mut Events, longest: Duration) -> io::Result<()> {
         match self.connections.poll.poll(events, Some(longest)) {
             Ok(()) => {}
@@ -208,7 +214,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Maximum time to wait for events.
+    /// Returns how long the worker may block waiting for events.
     fn timeout(&self) -> Duration {
         let Connections { slab, ready, receivers, key_deadlines, .. } = &self.connections;
         let is_busy = !ready.is_empty()
@@ -228,7 +234,8 @@ impl Worker {
         waits.min().unwrap_or(TICK).min(TICK)
     }
 
-    /// Evaluates requests, proposes their writes, sends replies.
+    /// Runs one iteration of the event loop: evaluates requests, proposes their writes, and sends
+    /// replies.
     fn round(&mut self) {
         let now = clock::monotonic();
         self.resume_blocked(now);
@@ -265,11 +272,11 @@ impl Worker {
             }
         }
         self.connections.ready.queue(Weight::Light).reuse(ready);
-        // Again before the worker sleeps: the obstacles of this round must arrange its wake-up.
+        // Check again before sleeping, so that the obstacles hit in this round register a wake-up.
         self.resume_blocked(now);
     }
 
-    /// Proposes the writes of this round. Returns who commits them.
+    /// Proposes the writes of this round, and returns which thread should commit them.
     fn propose(&mut self, served: &[usize]) -> Commit {
         if self.touched.is_empty() {
             return Commit::Elsewhere;
@@ -291,15 +298,15 @@ impl Worker {
 
     /// Commits the proposed writes, unless the committer's thread should do it.
     fn commit(&self) {
-        // The worker checks the replies right afterwards.
+        // No wake-up is needed, because this worker checks the held replies immediately afterwards.
         self.connections.handle.ignore_completion();
         if !self.server.log.committer.get().is_some_and(|committer| committer.commit_here()) {
             self.server.log.sync_queue.wake();
         }
     }
 
-    /// Serves the connections of a queue for about a millisecond, and returns them. Leaves the others
-    /// for the next round.
+    /// Serves connections from one ready queue for about a millisecond, and returns those served.
+    /// The rest are left for the next round.
     fn serve_some(&mut self, weight: Weight, now: Duration) -> Vec<usize> {
         let mut ready = self.connections.ready.queue(weight).take();
         if ready.is_empty() {
@@ -313,7 +320,7 @@ impl Worker {
                 break;
             }
             let token = ready[served];
-            // An earlier connection with this token may have been closed.
+            // The connection may have been closed since its token was queued.
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             connection.listed = false;
             let received = self.serve(token, now);
@@ -332,7 +339,7 @@ impl Worker {
         ready
     }
 
-    /// Publishes the events of keys that have expired, for about a [`STEP`].
+    /// Publishes key expiry events for about one [`STEP`].
     fn publish_expired_keys(&mut self) {
         if self.has_expired_keys && !self.server.notifier.is_congested() {
             let begun = clock::monotonic();
@@ -413,7 +420,8 @@ impl Worker {
         let client = connection.client();
         if received > 0 {
             client.note_received(received, now);
-            // The commands of a file or a source arrive through a local connection, not the network.
+            // Commands replayed from a file or a replication source arrive over a local connection,
+            // and do not count as network traffic.
             if !matches!(client.origin(), Origin::Server(_)) {
                 self.server.stats.worker(self.number).received(received as u64);
             }
@@ -421,7 +429,8 @@ impl Worker {
         client.report_input(connection.input.len());
     }
 
-    /// Counts the connection's bytes and memory, and adds it to the lists on which it belongs.
+    /// Updates a connection's traffic and memory accounting, and schedules it according to what it
+    /// is waiting for.
     fn after_serving(&mut self, token: usize, received: usize, now: Duration) {
         self.note_received(token, received, now);
         let server = &self.server;
@@ -448,7 +457,8 @@ impl Worker {
             Some(wait) if wait.is_polled() => self.blocked.push(token),
             Some(Wait::Keys(Some(moment))) => _ = connections.key_deadlines.insert((moment, token)),
             Some(Wait::Tunnel) => connections.list(token),
-            // An incomplete request waits for an event.
+            // Requeue the connection only if its socket may have more data. Otherwise an incomplete
+            // request waits for the next event.
             None if connection.readable
                 && !connection.session.is_closing()
                 && !connection.ended =>
@@ -482,7 +492,7 @@ impl Worker {
     }
 }
 
-/// Whether the input is not a complete request, as far as is known.
+/// Returns whether more input may be needed to complete the current request.
 fn needs_more(connection: &Connection) -> bool {
     connection.decoder.expected().is_none_or(|expected| connection.input.len() < expected)
 }

@@ -1,5 +1,6 @@
-//! A panic outside of contained work ends the process of a server, at once and with its own exit code.
-//! A crash is logged, too. The harnesses fail a test whose server has panicked.
+//! Tests how the server handles panics and crashes. A panic outside contained work must terminate
+//! the process immediately with a dedicated exit code, and a crash must be logged. The test
+//! harnesses must fail any test whose server has panicked.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -29,7 +30,7 @@ use aryavarth_topology::{ReplicationFactor, Sharding};
 use self::embedded::Embedded;
 
 const EXIT_CODE: i32 = 15;
-/// What the child gets by the environment.
+/// The environment variable that tells the child process which thread should panic.
 const THREAD: &str = "THREAD_THAT_PANICS";
 const CRASH: &str = "SIGNAL_OF_CRASH";
 const HARNESS: &str = "HARNESS_OF_TEST";
@@ -157,7 +158,8 @@ fn a_panic_in_the_code_of_the_store_is_never_contained() {
 fn careless_child() {
     let write_until_closed = |mut client: Connection| {
         let begun = Instant::now();
-        // Without `eventually`, so that the end of the test has to notice the panic.
+        // Avoid `eventually`, which checks for panics, so that the harness has to detect the panic
+        // when the test ends.
         while client.ask(&["SET", "key", "value"]).is_ok() && begun.elapsed() < TIMEOUT {}
     };
     match std::env::var(HARNESS).unwrap().as_str() {
@@ -231,11 +233,11 @@ fn child() {
     std::process::exit(0);
 }
 
-/// Says something, and waits a moment for an answer.
+/// Sends `what` to `address` and waits briefly for a response.
 fn ask(address: SocketAddr, what: &str) {
     let Ok(mut server) = TcpStream::connect(address) else { return };
     server.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    // It may be gone by now.
+    // Ignore errors, because the server may already have stopped.
     let _ = server.write_all(what.as_bytes());
     let _ = server.read(&mut [0; 1024]);
 }
@@ -248,7 +250,7 @@ fn settings(directory: &Path, is_node: bool) -> (Config, Sources) {
         .set("bind", "127.0.0.1")
         .set("dir", directory.display())
         .set("admin-address", "127.0.0.1:0")
-        // Full soon, so that the store's threads have something to do.
+        // Small segments fill up quickly, which gives the store's background threads work to do.
         .set("segment-size", 65536);
     if is_node {
         setup = setup.set("cluster", "yes").set("peer-address", peer);

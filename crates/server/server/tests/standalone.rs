@@ -1,4 +1,5 @@
-//! Tests of a single server. They are one program, so it is linked once, and their waits overlap.
+//! Integration tests for a standalone server. They form a single test binary, so that it is linked
+//! only once and their waiting times overlap.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]

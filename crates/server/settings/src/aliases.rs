@@ -1,4 +1,5 @@
-//! Redis names that show and change settings of this server, with the values of Redis.
+//! Redis setting names that map onto this server's own settings, with their values translated in
+//! both directions.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -13,15 +14,15 @@ use super::types::{LogLevel, Milliseconds, Switch};
 
 /// A Redis name for a setting of this server.
 pub struct Alias {
-    /// The name in Redis.
+    /// The name that Redis uses.
     pub name: &'static str,
-    /// The name of the setting.
+    /// The name of the native setting that this alias maps to.
     pub of: &'static str,
-    /// The correspondence of the values, for the documentation.
+    /// Documentation of how the Redis values map to the native ones.
     pub help: &'static str,
-    /// Converts the setting to the value of Redis.
+    /// Formats the native setting as the equivalent Redis value.
     pub show: fn(&Config) -> String,
-    /// Changes the setting.
+    /// Updates the native setting from a Redis value.
     pub amend: fn(&mut Config, &str) -> Result<(), Refusal>,
 }
 
@@ -130,7 +131,7 @@ pub const ALIASES: [Alias; 8] = [
     },
 ];
 
-/// The refusal of a name that only shows a part of a setting.
+/// The error for an attempt to set a read-only alias, whose value is derived from another setting.
 pub const FOLLOWS: Refusal =
     Refusal::Other(Cow::Borrowed("it follows from another setting: see docs/configuration.md"));
 
@@ -140,7 +141,7 @@ enum HostKind {
     Address,
 }
 
-/// The announced host if it is of this kind, or an empty string.
+/// Returns the announced host if it is of the `wanted` kind, and an empty string otherwise.
 fn announced_host(config: &Config, wanted: HostKind) -> String {
     let host = config.announce_address.as_ref().map_or("", Address::host);
     let is_address = host.parse::<IpAddr>().is_ok();
@@ -153,12 +154,12 @@ fn secures_peers(config: &Config) -> String {
     switch.word().to_owned()
 }
 
-/// The alias with this name, in any case.
+/// Looks up an alias by name, ignoring case.
 pub fn alias(name: &str) -> Option<&'static Alias> {
     const { &ALIASES }.iter().find(|alias| alias.name.eq_ignore_ascii_case(name))
 }
 
-/// The setting to use in a file instead of the Redis name `name`.
+/// Returns the setting to use in a configuration file instead of the Redis name `name`.
 pub fn written_as(name: &str) -> Option<&'static str> {
     alias(&name.replace('_', "-")).map(|alias| alias.of)
 }

@@ -1,11 +1,11 @@
-//! The arguments of `aryavarth serve`. Each setting has an option.
+//! The command-line arguments of `aryavarth serve`, which has one option per setting.
 //!
 //! ```text
 //!  aryavarth serve --port 7 ─▶ ServerArguments ─ to_args ─▶ aryavarth-server --port=7 ─▶ ServerArguments ─▶ Sources
 //! ```
 //!
-//! The command line parses the same arguments, so that its help, completions and errors need no
-//! server.
+//! The CLI parses the same arguments as the server, so that it can provide help, completions and
+//! error messages without running the server.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -20,11 +20,11 @@ use super::aliases::{ALIASES, Alias};
 use super::redis::SYNONYMS;
 use super::setting::{Flag, flags};
 
-/// Settings that are options of all commands of `aryavarth`. Their defaults there are not those of
-/// a server, so only values from the command line count.
+/// Settings that are also global options of `aryavarth`. The CLI's defaults for them differ from
+/// the server's, so only explicitly given values are passed on.
 const SHARED: [&str; 2] = ["dir", "durability"];
 
-/// Settings whose value may be several arguments, as for `redis-server`: `--save 60 1`.
+/// Settings whose value may span several arguments, as in `redis-server --save 60 1`.
 const OF_SEVERAL_WORDS: [&str; 7] = [
     "bind",
     "client-output-buffer-limit",
@@ -35,15 +35,17 @@ const OF_SEVERAL_WORDS: [&str; 7] = [
     "shutdown-on-sigterm",
 ];
 
-/// The arguments that are neither an option nor the first word of its value.
+/// Id of the hidden positional argument that collects everything other than options and their first
+/// values.
 const WORDS: &str = "words";
 
-/// It does not repeat the word, which may be a part of a password.
+/// The error for a stray positional argument. It does not echo the argument, which may be part of a
+/// password.
 const STRAY_WORD: &str = "an argument belongs to no option: quote a value with spaces, and name a \
     TOML file with --config. For a redis.conf, start aryavarth-server through a link named \
     redis-server\n";
 
-/// The help heading of the options for a node of a cluster.
+/// The `--help` heading for cluster options.
 const CLUSTER: &str = "A node of a cluster";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,23 +54,24 @@ pub enum Task {
     Serve,
     /// Report the health of the running server with these settings.
     CheckHealth,
-    /// Report what is wrong with these settings.
+    /// Validate the settings and report any problems.
     CheckConfig,
 }
 
 /// The arguments of `aryavarth serve`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerArguments {
-    /// The file with the settings.
+    /// Path of the configuration file.
     pub file: Option<PathBuf>,
     pub task: Task,
     /// Names and values of the settings that were given as options.
     pub flags: Vec<(String, String)>,
-    /// Whether the node creates a cluster. `--join` is a setting.
+    /// Whether the node bootstraps a new cluster. `--join` is an ordinary setting and is not stored
+    /// here.
     pub start: Start,
 }
 
-/// Adds all arguments to the command of `aryavarth-server`.
+/// Adds all server arguments to the clap command of the `aryavarth-server` binary.
 pub fn standalone(command: clap::Command) -> clap::Command {
     let address = Arg::new("addr")
         .long("addr")
@@ -132,8 +135,9 @@ impl Args for ServerArguments {
 fn membership_arguments(command: clap::Command) -> clap::Command {
     let shown = |arg: Arg| arg.help_heading(CLUSTER);
     command
-        // These three are hidden because they are meant for tests and for `cluster start`. Left in a
-        // service definition, `--init` founds a second cluster when the node loses its volume.
+        // The next three options are hidden because they are meant for tests and `cluster start`.
+        // If `--init` were left in a service definition, a node that lost its volume would
+        // bootstrap a second cluster.
         .arg(
             Arg::new("init")
                 .long("init")
@@ -265,7 +269,7 @@ impl ServerArguments {
         Ok(())
     }
 
-    /// The arguments for `aryavarth-server`.
+    /// Converts the parsed arguments back into a command line for `aryavarth-server`.
     pub fn to_args(&self) -> Vec<OsString> {
         let mut args = Vec::new();
         args.extend(self.file.iter().map(|file| flag("config", file)));
@@ -286,7 +290,8 @@ impl ServerArguments {
     }
 }
 
-/// `--name=value`, as the value may be empty or begin with a dash.
+/// Formats an option as `--name=value`, which works even if the value is empty or starts with a
+/// dash.
 fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     let mut argument = OsString::from(format!("--{name}="));
     argument.push(value);

@@ -1,4 +1,4 @@
-//! Checks combinations of settings. Each setting is valid by itself.
+//! Detects conflicts between settings that are individually valid.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::error::{Place, Problem};
 use super::table::Config;
 use super::types::{ClientCertificates, Compression, SavePoints, Switch};
 
-/// How long changes are kept for backups, unless `changes-keep` is set.
+/// How long the change stream is retained for backups if `changes-keep` is not set.
 const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
 
 /// A conflict between settings.
@@ -18,12 +18,12 @@ pub struct Mismatch {
     /// The setting that most likely has to change.
     pub setting: &'static str,
     pub what: &'static str,
-    /// What the user can do.
+    /// How the user can resolve the conflict.
     pub advice: &'static str,
 }
 
 impl Mismatch {
-    /// The conflict as a problem of the start.
+    /// Converts the conflict into a startup error that points to where the setting was given.
     pub fn problem(&self, config: &Config) -> Problem {
         Problem {
             place: config.place_of(self.setting),
@@ -34,7 +34,7 @@ impl Mismatch {
     }
 }
 
-/// All conflicts.
+/// Returns all conflicts between the settings in `config`.
 pub fn check(config: &Config) -> Vec<Mismatch> {
     let with_tls = config.tls_port != 0;
     let with_tcp = !config.bind.is_empty() && (config.port != 0 || with_tls);
@@ -147,40 +147,43 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
 }
 
 impl Config {
-    /// How long the change stream keeps a change; `None` if the server records no changes.
+    /// Returns how long the change stream retains changes, or `None` if the server does not record
+    /// them.
     pub fn changes_kept(&self) -> Option<Duration> {
         let for_backups = self.backup_to.reveal().map(|_| CHANGES_KEPT_FOR_BACKUPS);
         self.changes_keep.above_zero().or(for_backups)
     }
 
-    /// Whether keys are evicted at `maxmemory`.
+    /// Returns whether keys are evicted when the data reaches `maxmemory`.
     pub fn is_cache(&self) -> bool {
         self.maxmemory.0 > 0 && self.maxmemory_policy != crate::EvictionPolicy::NoEviction
     }
 
-    /// `save`, if the operator has set it.
+    /// Returns the `save` setting if the operator set it explicitly.
     pub fn given_save(&self) -> Option<&SavePoints> {
         (self.place_of("save") != Place::Default).then_some(&self.save)
     }
 
-    /// `appendonly`, if the operator has set it.
+    /// Returns the `appendonly` setting if the operator set it explicitly.
     pub fn given_appendonly(&self) -> Option<Switch> {
         (self.place_of("appendonly") != Place::Default).then_some(self.appendonly)
     }
 
-    /// Whether the operator has switched off both kinds of persistence that Redis has.
+    /// Returns whether the operator explicitly disabled both RDB and AOF persistence.
     pub fn asks_to_keep_nothing(&self) -> bool {
         self.given_save().is_some_and(SavePoints::is_empty)
             && self.given_appendonly() == Some(Switch::No)
     }
 
-    /// The maximum number of connections to the Sentinel port; 0 without that port.
+    /// Returns the maximum number of connections to the Sentinel port, or 0 if that port is
+    /// disabled.
     pub fn sentinel_connections(&self) -> u32 {
         if self.sentinel_port == 0 { 0 } else { self.sentinel_maxclients }
     }
 
-    /// Options for opening the store. The limits of keys and values apply only to clients: a node
-    /// must accept entries that other nodes have logged.
+    /// Returns the options for opening the store. The key and value size limits are left out
+    /// because they apply only to clients: a node must accept any entry that another node has
+    /// logged.
     pub fn store_options(&self) -> Options {
         Options::default()
             .durability(self.durability)

@@ -7,7 +7,7 @@
 //!                                                                      flags, CONFIG, documentation
 //! ```
 
-/// Declares the settings. `table.rs` is the only user.
+/// Generates `Config` and `SETTINGS` from the table in `table.rs`, which is its only caller.
 macro_rules! settings {
     ($(
         $section:ident {
@@ -26,9 +26,9 @@ macro_rules! settings {
                 $(#[doc = $help])+
                 pub $field: $type,
             )*)*
-            /// Options of Redis without effect.
+            /// Redis options that are accepted for compatibility but have no effect.
             pub redis: RedisOptions,
-            /// The origin of each setting that was given.
+            /// Where each explicitly configured setting came from.
             pub(super) origins: Origins,
         }
 
@@ -42,7 +42,7 @@ macro_rules! settings {
             }
         }
 
-        /// All settings, in the order of the documentation.
+        /// All settings, in the order in which they are documented.
         pub static SETTINGS: &[Setting] = &[$($(
             Setting {
                 name: $name,
@@ -79,7 +79,7 @@ macro_rules! settings {
     };
 }
 
-/// The optional bounds.
+/// Expands a setting's optional minimum and maximum into an `Option<Bounds>`.
 macro_rules! bounds {
     () => {
         None
@@ -89,7 +89,7 @@ macro_rules! bounds {
     };
 }
 
-/// Declares an enumeration whose variants are written as words.
+/// Declares an enum whose variants are parsed from and formatted as keywords.
 macro_rules! words {
     (
         $(#[$attribute:meta])*
@@ -104,14 +104,14 @@ macro_rules! words {
         }
 
         impl $type {
-            /// The word for this variant.
+            /// Returns the keyword for this variant.
             pub fn word(self) -> &'static str {
                 match self {
                     $($type::$variant => $word,)+
                 }
             }
 
-            /// The variant for a word, in any case.
+            /// Parses a keyword, ignoring case.
             pub fn from_word(word: &str) -> Option<$type> {
                 $(if word.eq_ignore_ascii_case($word) {
                     return Some($type::$variant);
@@ -119,7 +119,7 @@ macro_rules! words {
                 None
             }
 
-            /// All words.
+            /// The keywords of all variants.
             pub const WORDS: &'static [&'static str] = &[$($word),+];
         }
     };

@@ -1,10 +1,10 @@
-//! Reads and replaces files with settings or users.
+//! Reads and atomically replaces configuration and ACL files.
 //!
 //! ```text
 //!  read ─▶ change ─▶ write a temporary file ─▶ sync ─▶ rename over it ─▶ sync the directory
 //! ```
 //!
-//! A reader always sees either the old text or the new one.
+//! A concurrent reader always sees either the old contents or the new ones.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -30,7 +30,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Logs a warning if all users of the machine can read a file with secrets.
+/// Logs a warning if a file that contains secrets is world-readable.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub fn warn_if_public(setting: &'static str, path: &Path) {
     let is_public = |file: fs::Metadata| file.permissions().mode() & 0o004 != 0;
@@ -40,21 +40,25 @@ pub fn warn_if_public(setting: &'static str, path: &Path) {
     }
 }
 
-/// Replaces the content of a file and keeps its permissions. If the file does not exist, it is
-/// created, readable only by the user of this process. Fails if the path is a symbolic link, which
-/// could lead to another user's file, or no regular file. After an error, the file is unchanged.
+/// Atomically replaces the contents of a file, preserving its permissions. A missing file is
+/// created, readable only by its owner.
+///
+/// # Errors
+/// Fails if the path is not a regular file. That includes symbolic links, which could point to
+/// another user's file. After an error, the file is unchanged.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_checked(path, bytes, |_| Ok(()))
 }
 
-/// As [`replace`], unless `check` refuses the temporary file with the new content.
+/// Like [`replace`], but first calls `check` on the temporary file, and keeps the old contents if
+/// that fails.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub(crate) fn replace_checked(
     path: &Path,
     bytes: &[u8],
     check: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    // Fails if the path is empty.
+    // Making the path absolute also rejects an empty path.
     let path = std::path::absolute(path)?;
     let permissions = match fs::symlink_metadata(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => fs::Permissions::from_mode(0o600),
@@ -68,18 +72,19 @@ pub(crate) fn replace_checked(
         }
     };
     let beside = beside(&path);
-    // This process writes one file at a time, so an existing file is left from a crash.
+    // This process writes one file at a time, so an existing temporary file must be left over from
+    // a crash.
     match fs::remove_file(&beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // The file may contain a password, so its permissions are restricted first.
+    // The file may contain a password, so create it with restrictive permissions.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
     let written = write(file, bytes, permissions)
         .and_then(|()| check(&beside))
         .and_then(|()| fs::rename(&beside, &path));
     if let Err(error) = written {
-        // The error of the write is reported, not that of removing the temporary file.
+        // Cleanup is best effort, because the write error is the one worth reporting.
         let _ = fs::remove_file(&beside);
         return Err(error);
     }
@@ -93,7 +98,7 @@ fn write(mut file: File, bytes: &[u8], permissions: fs::Permissions) -> io::Resu
     file.sync_all()
 }
 
-/// The path of the temporary file.
+/// Returns the path of the hidden temporary file next to `path`.
 fn beside(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());

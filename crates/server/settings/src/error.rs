@@ -1,4 +1,4 @@
-//! Errors in the settings at the start. All of them are reported together, each with its place.
+//! Configuration errors found at startup. They are all reported together, each with its location.
 //!
 //! ```text
 //! /etc/aryavarth.toml:3:14: maxclients: `0` is out of bounds; allowed: whole number, 1 to 1000000
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-/// The place where a setting was given.
+/// Where a setting's value came from, for use in error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In a file.
+    /// A specific position in a configuration file.
     File {
         path: PathBuf,
         /// The line, starting at 1.
@@ -21,15 +21,15 @@ pub enum Place {
         /// The column in characters, starting at 1.
         column: usize,
     },
-    /// In a file that cannot be read.
+    /// A file as a whole, for example because it cannot be read.
     Whole(PathBuf),
-    /// In this environment variable.
+    /// The environment variable with this name.
     Variable(String),
-    /// With this option.
+    /// The command-line option with this name.
     Flag(String),
-    /// By `CONFIG SET`.
+    /// A client's `CONFIG SET` command.
     Client,
-    /// Not given: the setting has its default.
+    /// The setting was not configured and has its default value.
     Default,
 }
 
@@ -48,14 +48,14 @@ impl fmt::Display for Place {
     }
 }
 
-/// An error in the settings.
+/// A single configuration error, with its location and advice on fixing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub place: Place,
-    /// The setting, if the error is about one.
+    /// The name of the affected setting, if there is one.
     pub setting: Option<String>,
     pub what: String,
-    /// The allowed values, or what the user may have meant.
+    /// A hint for the user, such as the allowed values or a spelling suggestion.
     pub advice: Option<String>,
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All errors in the settings, ordered by place. There is at least one.
+/// A non-empty list of configuration errors, ordered by location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     pub problems: Vec<Problem>,
@@ -88,12 +88,12 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// The place where each setting was given.
+/// Records where each explicitly configured setting came from.
 #[derive(Clone, Debug, Default)]
 pub struct Origins(BTreeMap<&'static str, Place>);
 
 impl Origins {
-    /// Records the place of a setting. It replaces an earlier one.
+    /// Records the origin of a setting, replacing any earlier one.
     pub fn note(&mut self, name: &'static str, place: Place) {
         self.0.insert(name, place);
     }

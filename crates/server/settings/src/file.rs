@@ -1,4 +1,4 @@
-//! Parses the file with the settings: TOML without tables.
+//! Parses the configuration file, which is flat TOML without tables.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use super::redis::{self, RedisOption};
 use super::setting::{Section, Setting, unknown};
 use super::table::Config;
 
-/// A text and its path, for the places of errors.
+/// The contents of a configuration file, together with its path for error messages.
 #[derive(Clone, Debug)]
 pub struct Source {
     path: PathBuf,
@@ -22,7 +22,7 @@ impl Source {
         Source { path, text }
     }
 
-    /// The text of a file. Fails if it is not UTF-8.
+    /// Decodes the contents of a file. Fails if they are not valid UTF-8.
     pub fn from_bytes(path: PathBuf, bytes: Vec<u8>) -> Result<Source, Problem> {
         match String::from_utf8(bytes) {
             Ok(text) => Ok(Source { path, text }),
@@ -36,7 +36,7 @@ impl Source {
         }
     }
 
-    /// The line and the column of a byte.
+    /// Converts a byte offset in the file to a line and column.
     pub fn place(&self, offset: usize) -> Place {
         let before = self.text.get(..offset).unwrap_or(&self.text);
         let line_starts = before.rfind('\n').map_or(0, |newline| newline + 1);
@@ -47,7 +47,8 @@ impl Source {
         }
     }
 
-    /// Applies all valid settings, and reports the others as problems.
+    /// Applies every valid setting in the file to `config`, and returns the problems with the
+    /// others.
     pub fn read_into(&self, config: &mut Config) -> Vec<Problem> {
         let (good, mut problems) = self.syntax();
         let Ok(table) = DeTable::parse(&good) else { return problems };
@@ -81,7 +82,8 @@ impl Source {
             });
         };
         let taken = match (setting.section, as_text(value)) {
-            // Existing files have `repl-timeout = "30"`, as they have for options without effect.
+            // Also accept quoted values such as `repl-timeout = "30"`. Existing files write these
+            // settings that way, like the Redis options that have no effect.
             (Section::Replication | Section::Compatibility, Some(text)) => {
                 (setting.parse)(config, &text, setting.bounds)
             }
@@ -100,10 +102,11 @@ impl Source {
         }
     }
 
-    /// Replaces invalid TOML lines by spaces, and reports them. The positions of all other text
-    /// stay the same. The parser stops at some errors, so it runs again without these lines.
+    /// Returns the text with invalid TOML lines blanked out, which preserves all other positions,
+    /// and the errors for those lines. The parser stops at some errors, so it is rerun until it
+    /// finds no more.
     fn syntax(&self) -> (String, Vec<Problem>) {
-        // Limits the time, as each round parses the whole text.
+        // Bound the number of rounds, because each one parses the whole file.
         const ROUNDS: usize = 64;
         let mut text = self.text.clone();
         let mut problems: Vec<Problem> = Vec::new();
@@ -117,7 +120,7 @@ impl Source {
                 .collect();
             let mut is_shorter = false;
             for (offset, what) in messages {
-                // An error may cause another one on the same line.
+                // Report only the first error on each line, because it may cause further ones.
                 let is_new = blank(&mut text, offset);
                 is_shorter |= is_new;
                 if is_new || problems.is_empty() {
@@ -137,7 +140,7 @@ impl Source {
     }
 }
 
-/// Keeps an option of Redis that has no setting.
+/// Validates and stores a Redis option that has no equivalent setting.
 fn take_option(
     config: &mut Config,
     option: &RedisOption,
@@ -156,7 +159,7 @@ fn take_option(
     Ok(())
 }
 
-/// A string, a number or a boolean in the notation of Redis.
+/// Converts a TOML string, integer or boolean to Redis notation.
 fn as_text(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
@@ -167,7 +170,7 @@ fn as_text(value: &DeValue<'_>) -> Option<String> {
     }
 }
 
-/// Replaces the line of a byte by spaces. Returns whether it had other characters.
+/// Overwrites the line that contains `offset` with spaces. Returns `false` if it was already blank.
 fn blank(text: &mut String, offset: usize) -> bool {
     let offset = offset.min(text.len());
     let start = text.as_bytes()[..offset].iter().rposition(|byte| *byte == b'\n');
@@ -178,7 +181,7 @@ fn blank(text: &mut String, offset: usize) -> bool {
     has_more
 }
 
-/// The place of a byte.
+/// Returns the line and column of a location, for sorting errors.
 fn position(place: &Place) -> (usize, usize) {
     match place {
         Place::File { line, column, .. } => (*line, *column),
@@ -186,7 +189,7 @@ fn position(place: &Place) -> (usize, usize) {
     }
 }
 
-/// The problem of a table, which is not allowed.
+/// Builds the error for a TOML table, which the configuration file does not allow.
 fn flat(place: Place, name: &str) -> Problem {
     Problem {
         place,

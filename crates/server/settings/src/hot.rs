@@ -1,7 +1,7 @@
 //! Atomic copies of the settings that are read for every request or connection.
 //!
-//! They are updated at every change. The order of changes is not preserved: a reader may see one
-//! change before another that was made at the same time.
+//! The copies are refreshed whenever the configuration changes. Each is updated independently, so a
+//! reader may see one setting change before another that was set by the same command.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::table::Config;
 use super::types::{Microseconds, Milliseconds, OutputLimit, Reads, Routing, Seconds, Switch};
 
-/// Settings that are read often.
+/// Lock-free copies of the settings that are read on hot paths.
 #[derive(Debug, Default)]
 pub struct Hot {
     max_clients: AtomicU64,
@@ -65,18 +65,18 @@ impl HotLimit {
     }
 }
 
-/// The maximum length of a value in a cluster, in bytes. While a node copies a longer value to the
-/// log, it may send no heartbeats for so long that its followers elect another leader.
+/// Maximum length of a value in a cluster, in bytes. Copying a longer value to the log could delay
+/// a leader's heartbeats enough to trigger an election.
 pub const MAX_CLUSTERED_VALUE: u64 = 64 << 20;
 
-/// The size as a length in memory.
+/// Loads a size as a `usize`, saturating if it does not fit.
 #[inline]
 fn length(number: &AtomicU64) -> usize {
     usize::try_from(number.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
 }
 
 impl Hot {
-    /// Updates all copies.
+    /// Refreshes all atomic copies from `config`.
     pub(super) fn follow(&self, config: &Config) {
         self.reads_ask.store(config.reads == Reads::ReadIndex, Ordering::Relaxed);
         self.forwards.store(config.routing == Routing::Forward, Ordering::Relaxed);
@@ -138,22 +138,22 @@ impl Hot {
         length(&self.max_clients)
     }
 
-    /// `timeout`. `None` if idle clients stay connected.
+    /// Returns the idle `timeout`, or `None` if idle clients are never disconnected.
     pub fn timeout(&self) -> Option<Duration> {
         Seconds(self.timeout.load(Ordering::Relaxed)).above_zero()
     }
 
-    /// `tcp-keepalive`. `None` if it is off.
+    /// Returns the `tcp-keepalive` interval, or `None` if keepalives are disabled.
     pub fn keepalive(&self) -> Option<Duration> {
         Seconds(self.keepalive.load(Ordering::Relaxed)).above_zero()
     }
 
-    /// `proto-max-bulk-len`, in bytes.
+    /// Returns `proto-max-bulk-len`, in bytes.
     pub fn max_argument_length(&self) -> usize {
         length(&self.max_argument_length)
     }
 
-    /// `client-query-buffer-limit`, in bytes.
+    /// Returns `client-query-buffer-limit`, in bytes.
     pub fn query_buffer_limit(&self) -> usize {
         length(&self.query_buffer_limit)
     }
@@ -162,29 +162,29 @@ impl Hot {
         length(&self.max_arguments)
     }
 
-    /// `max-inline-length`, in bytes.
+    /// Returns `max-inline-length`, in bytes.
     pub fn max_inline_length(&self) -> usize {
         length(&self.max_inline_length)
     }
 
-    /// `client-output-buffer-limit` for normal clients. During a change, a reader may see parts of
-    /// both values.
+    /// Returns `client-output-buffer-limit` for normal clients. During a concurrent change, the
+    /// result may mix old and new fields.
     #[inline(always)]
     pub fn output_limit(&self) -> OutputLimit {
         self.output.get()
     }
 
-    /// The same for clients that are sent messages.
+    /// Returns `client-output-buffer-limit` for Pub/Sub clients.
     pub fn subscriber_output_limit(&self) -> OutputLimit {
         self.subscriber_output.get()
     }
 
-    /// `tracking-table-max-keys`. `None` for no limit.
+    /// Returns `tracking-table-max-keys`, or `None` if there is no limit.
     pub fn tracked_keys(&self) -> Option<usize> {
         Some(length(&self.tracked_keys)).filter(|keys| *keys != 0)
     }
 
-    /// `maxmemory-clients`, in bytes. `None` for no limit.
+    /// Returns `maxmemory-clients` in bytes, or `None` if there is no limit.
     #[inline(always)]
     pub fn clients_memory(&self) -> Option<usize> {
         Some(length(&self.clients_memory)).filter(|bytes| *bytes != 0)
@@ -194,19 +194,19 @@ impl Hot {
         length(&self.max_queued_commands)
     }
 
-    /// `max-key-length`, in bytes.
+    /// Returns `max-key-length`, in bytes.
     #[inline]
     pub fn max_key_length(&self) -> usize {
         length(&self.max_key_length)
     }
 
-    /// `max-value-length`, in bytes.
+    /// Returns `max-value-length`, in bytes.
     #[inline]
     pub fn max_value_length(&self) -> usize {
         length(&self.max_value_length)
     }
 
-    /// `slowlog-log-slower-than`. `None` if the slow log is off.
+    /// Returns `slowlog-log-slower-than`, or `None` if the slow log is disabled.
     #[inline]
     pub fn slow_from(&self) -> Option<Duration> {
         Microseconds(self.slow_from.load(Ordering::Relaxed)).from_zero()
@@ -216,29 +216,29 @@ impl Hot {
         length(&self.slow_commands)
     }
 
-    /// `slowlog-entry-max-argc`.
+    /// Returns `slowlog-entry-max-argc`, the maximum number of arguments in a slow log entry.
     pub fn slow_words(&self) -> usize {
         length(&self.slow_words)
     }
 
-    /// `slowlog-entry-max-string-len`, in bytes.
+    /// Returns `slowlog-entry-max-string-len`, in bytes.
     pub fn slow_word_length(&self) -> usize {
         length(&self.slow_word_length)
     }
 
-    /// `stream-node-max-entries`.
+    /// Returns `stream-node-max-entries`, the maximum number of entries in a stream block.
     #[inline]
     pub fn block_entries(&self) -> usize {
         length(&self.block_entries)
     }
 
-    /// `stream-node-max-bytes`.
+    /// Returns `stream-node-max-bytes`, the maximum size of a stream block.
     #[inline]
     pub fn block_length(&self) -> usize {
         length(&self.block_length)
     }
 
-    /// `hll-sparse-max-bytes`.
+    /// Returns `hll-sparse-max-bytes`, the maximum size of a sparse HyperLogLog.
     pub fn sparse_length(&self) -> usize {
         length(&self.sparse_length)
     }
@@ -247,18 +247,18 @@ impl Hot {
         self.serves_stale_data.load(Ordering::Relaxed)
     }
 
-    /// `latency-monitor-threshold`. `None` if it is off.
+    /// Returns `latency-monitor-threshold`, or `None` if latency monitoring is disabled.
     #[inline]
     pub fn delay_from(&self) -> Option<Duration> {
         Milliseconds(self.delay_from.load(Ordering::Relaxed)).above_zero()
     }
 
-    /// `script-memory-limit`, in bytes.
+    /// Returns `script-memory-limit`, in bytes.
     pub fn script_memory_limit(&self) -> usize {
         length(&self.script_memory_limit)
     }
 
-    /// `busy-reply-threshold`. `None` if it is off.
+    /// Returns `busy-reply-threshold`, or `None` if it is disabled.
     pub fn busy_reply_threshold(&self) -> Option<Duration> {
         Milliseconds(self.busy_reply_threshold.load(Ordering::Relaxed)).above_zero()
     }

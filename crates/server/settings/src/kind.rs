@@ -1,4 +1,4 @@
-//! Types of settings: how their values are parsed and printed.
+//! Defines how each type of setting is parsed and formatted.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,21 +13,21 @@ use super::refusal::Refusal;
 use super::setting::{Bounds, Secrecy};
 use super::units::{parse_durability, show_size, show_span};
 
-/// A value in the file.
+/// A TOML value from the configuration file.
 #[derive(Clone, Copy)]
 pub struct Written<'a> {
     pub value: &'a DeValue<'a>,
-    /// The file, for the places of elements.
+    /// The file that contains the value, used to locate list elements.
     pub source: &'a Source,
 }
 
 impl Written<'_> {
-    /// The value as text. Fails if it has another type.
+    /// Returns the value as a string, or fails if it has another type.
     pub fn text(&self) -> Result<&str, Refusal> {
         self.value.as_str().ok_or_else(|| self.wrong_type())
     }
 
-    /// The error for a value of the wrong type.
+    /// Returns the error to report when this value has the wrong TOML type.
     pub fn wrong_type(&self) -> Refusal {
         Refusal::Type(match self.value {
             DeValue::String(_) => "a string",
@@ -40,7 +40,7 @@ impl Written<'_> {
         })
     }
 
-    /// The strings of a list, joined with spaces, or a single string. Fails for other types.
+    /// Returns a string value, or a list of strings joined with spaces. Fails for other types.
     pub fn words(&self) -> Result<String, Refusal> {
         let DeValue::Array(items) = self.value else { return self.text().map(str::to_owned) };
         let words = items.iter().map(|item| Written { value: item.get_ref(), ..*self });
@@ -50,60 +50,61 @@ impl Written<'_> {
     }
 }
 
-/// A type of settings.
+/// A type that a setting can have, with its parsing and formatting rules.
 pub trait Kind: Sized + Clone + PartialEq {
-    /// The description in the documentation.
+    /// Describes the accepted values in the documentation.
     const SHAPE: &'static str;
-    /// Values for errors. Without any, errors show the default.
+    /// Example values to show in error messages. If there are none, the default is shown.
     const EXAMPLES: &'static [&'static str] = &[];
-    /// The allowed words, if there are only a few.
+    /// The allowed keywords, for types that have a fixed set of values.
     const CHOICES: &'static [&'static str] = &[];
-    /// Whether the value may be shown.
+    /// Whether values of this type are secrets that must not be shown.
     const SECRECY: Secrecy = Secrecy::Plain;
 
-    /// Parses the value of a variable, an option or `CONFIG SET`.
+    /// Parses a value from an environment variable, a command-line option or `CONFIG SET`.
     fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal>;
 
-    /// The value after `CONFIG SET` with `text`. Some types allow a partial change.
+    /// Returns the value that results from `CONFIG SET` with `text`. Some types override this to
+    /// support partial updates.
     fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
         Self::parse(text, bounds)
     }
 
-    /// Parses a value of the file.
+    /// Parses a value from the TOML configuration file.
     fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {
         Self::parse(written.text()?, bounds)
     }
 
-    /// The value in the reply of `CONFIG GET`.
+    /// Formats the value for a `CONFIG GET` reply.
     fn show(&self) -> String;
 
-    /// The value in the file.
+    /// Formats the value as a TOML literal for the configuration file.
     fn literal(&self) -> String {
         quoted(&self.show())
     }
 
-    /// A bound in the documentation and in errors.
+    /// Formats a minimum or maximum for documentation and error messages.
     fn bound(bound: i64) -> String {
         bound.to_string()
     }
 }
 
-/// A TOML string.
+/// Formats `text` as a TOML string literal.
 pub fn quoted(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
-/// A TOML list of strings.
+/// Formats `texts` as a TOML array of strings.
 pub fn list<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     format!("[{}]", texts.map(quoted).collect::<Vec<_>>().join(", "))
 }
 
-/// The words of a value, separated by spaces.
+/// Splits `text` on whitespace and parses each item.
 pub fn each<T>(text: &str, parse: impl Fn(&str) -> Result<T, Refusal>) -> Result<Vec<T>, Refusal> {
     text.split_whitespace().map(parse).collect()
 }
 
-/// Checks the bounds of `number`. `show` formats them for the error.
+/// Checks that `number` is within `bounds`, using `show` to format them in the error.
 pub fn within(
     number: i64,
     bounds: Option<Bounds>,
@@ -117,9 +118,9 @@ pub fn within(
     }
 }
 
-/// Parses an integer with or without a sign.
+/// Parses an integer with an optional minus sign, and checks its bounds.
 pub fn parse_integer(text: &str, bounds: Option<Bounds>) -> Result<i64, Refusal> {
-    // Redis refuses a plus sign, too.
+    // Reject a leading plus sign, as Redis does.
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(Refusal::NotInteger);
@@ -127,14 +128,14 @@ pub fn parse_integer(text: &str, bounds: Option<Bounds>) -> Result<i64, Refusal>
     within(text.parse().map_err(|_| Refusal::NotInteger)?, bounds, |bound| bound.to_string())
 }
 
-/// An integer in the file.
+/// Reads a TOML integer and checks its bounds.
 pub fn whole_in_file(written: Written<'_>, bounds: Option<Bounds>) -> Result<i64, Refusal> {
     let DeValue::Integer(integer) = written.value else { return Err(written.wrong_type()) };
     let number = i64::from_str_radix(integer.as_str(), integer.radix());
     within(number.map_err(|_| Refusal::NotInteger)?, bounds, |bound| bound.to_string())
 }
 
-/// Converts a number to the type of a setting.
+/// Narrows `number` to the setting's integer type.
 fn narrow<T: TryFrom<i64>>(number: i64) -> Result<T, Refusal> {
     T::try_from(number).map_err(|_| Refusal::NotInteger)
 }
@@ -177,7 +178,8 @@ impl Kind for String {
     }
 }
 
-/// Whether a text begins like `s3://`. As a path, it would silently name the local folder `s3:`.
+/// Returns whether `text` starts with a URL scheme such as `s3://`. Treated as a path, it would
+/// silently refer to a local directory named `s3:`.
 pub fn is_url(text: &str) -> bool {
     text.split_once(":/").is_some_and(|(scheme, _)| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -296,7 +298,7 @@ impl Kind for Durability {
     fn parse(text: &str, _: Option<Bounds>) -> Result<Durability, Refusal> {
         let durability =
             parse_durability(text).ok_or(Refusal::other("not always, interval:TIME or os"))?;
-        // The engine checks the bounds.
+        // Let the engine validate the range of the sync interval.
         let checked = aryavarth::Options::default().durability(durability).validate();
         checked.map_err(|error| Refusal::other(error.to_string()))?;
         Ok(durability)
@@ -311,7 +313,7 @@ impl Kind for Durability {
     }
 }
 
-/// A bound of a size.
+/// Formats the minimum or maximum of a size setting.
 pub fn size_bound(bound: i64) -> String {
     show_size(u64::try_from(bound).unwrap_or(0))
 }

@@ -1,5 +1,8 @@
-//! The settings of the server. One table defines the file, the environment variables, the options,
-//! `CONFIG` and the documentation.
+//! The server's settings.
+//!
+//! A setting can come from the configuration file, an environment variable, a command-line flag or
+//! `CONFIG SET`. To keep these consistent, each setting is declared once, in a table from which all
+//! of them and the documentation are derived.
 //!
 //! ```text
 //!            file ─┐                                       ┌─▶ hot(): atomics, read with every request
@@ -8,8 +11,14 @@
 //!                      table.rs             CONFIG SET └─▶ CONFIG GET
 //! ```
 //!
-//! Invariants: a `Config` that leaves this crate is valid; errors and `Debug` contain no secrets; a
-//! setting has one name, and one notation in each place.
+//! At startup, `Config::load` merges the sources and validates the result, which `LiveConfig` then
+//! holds while the server runs. Settings that every request reads are mirrored in atomics, so that
+//! reading them takes no lock.
+//!
+//! # Invariants
+//! - Every `Config` returned by this crate is valid.
+//! - Errors and `Debug` output never contain secrets.
+//! - Each setting has a single name, and a single notation in each source.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

@@ -1,11 +1,14 @@
-//! Settings of the running server: `CONFIG GET` and `CONFIG SET`.
+//! The settings of a running server, which `CONFIG GET` reads and `CONFIG SET` changes.
+//!
+//! A change is made to a copy of the configuration. The copy is published only after it has passed
+//! validation and the server has applied it, so a rejected change has no effect.
 //!
 //! ```text
 //!  CONFIG SET ─▶ a copy, changed ─▶ do they go together? ─▶ the server acts ─▶ the copy takes over
 //!                     └── any refusal: the copy is dropped and nothing has happened ──┘
 //! ```
 //!
-//! Invariant: readers see only valid settings, and there is one change at a time.
+//! Readers therefore only ever see a valid configuration. Changes are serialized by a lock.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,59 +33,62 @@ use super::types::Source;
 pub struct LiveConfig {
     hot: Hot,
     current: RwLock<Arc<Config>>,
-    /// What the next start reads, too.
+    /// The configuration sources used at startup, which the next startup will read again.
     pub(super) sources: Sources,
-    /// The file for `CONFIG REWRITE`, if there is one.
+    /// The configuration file that `CONFIG REWRITE` updates, if there is one.
     pub(super) file: Option<PathBuf>,
-    /// Names of the settings that clients have changed. Locked during a change or a rewrite.
+    /// Names of the settings that clients have changed. This lock is held throughout a change or
+    /// rewrite.
     pub(super) changed: Mutex<BTreeSet<&'static str>>,
-    /// The origin of `requirepass` at the start, which is also that of the next start.
+    /// Where `requirepass` came from at startup, and will therefore come from after a restart.
     password_given: Place,
 }
 
 impl fmt::Debug for LiveConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The sources can have passwords.
+        // Omit the sources, because they can contain passwords.
         f.debug_struct("LiveConfig").field("current", &self.current).finish_non_exhaustive()
     }
 }
 
-/// The changes of a `CONFIG SET`.
+/// The effect of one `CONFIG SET` command.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    /// The settings before.
+    /// The configuration before the change.
     pub before: Arc<Config>,
-    /// The settings after.
+    /// The configuration after the change.
     pub after: Arc<Config>,
-    /// The names of the settings whose values differ.
+    /// The names of the settings whose values changed.
     pub names: Vec<&'static str>,
-    /// The names of the settings that were set, even if the value is the same: a file with the same
-    /// path may have new content.
+    /// The names of all settings that were set, even to their current value, because a file at an
+    /// unchanged path may have new contents.
     pub set: Vec<&'static str>,
 }
 
 impl Changes {
-    /// Whether any of these settings differ.
+    /// Returns whether the value that `of` extracts differs between the old and the new
+    /// configuration.
     pub fn differ<T: PartialEq>(&self, of: impl Fn(&Config) -> T) -> bool {
         of(&self.before) != of(&self.after)
     }
 }
 
-/// The server cannot apply a change.
+/// The error returned when the server cannot apply an otherwise valid configuration change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Declined {
     /// The setting that prevents the change.
     pub setting: &'static str,
-    /// The reason in one line.
+    /// A one-line explanation for the client.
     pub why: String,
 }
 
-/// Why `CONFIG SET` changed nothing. `Display` gives the error reply of Redis 7.2, without the `-`.
+/// An error from `CONFIG SET`, which leaves all settings unchanged. It displays as the Redis 7.2
+/// error reply, without the leading `-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetError {
     /// There is no setting with this name.
     Unknown(String),
-    /// The value of a setting is refused.
+    /// The new value of a setting was rejected.
     Failed {
         /// The name that the client sent.
         name: String,
@@ -105,7 +111,7 @@ impl fmt::Display for SetError {
 
 impl std::error::Error for SetError {}
 
-/// The meaning of a name in `CONFIG SET`.
+/// What a name in `CONFIG SET` refers to: a setting, an alias or a Redis compatibility option.
 #[derive(Clone, Copy)]
 pub(super) enum Target {
     Setting(&'static Setting),
@@ -123,7 +129,8 @@ impl Target {
             .or_else(|| option(name).map(Target::Option))
     }
 
-    /// The name of the setting that changes. Two names for it in one command are an error.
+    /// Returns the name of the underlying setting. A command that names the same setting twice,
+    /// even through an alias, is an error.
     pub(super) fn changes(&self) -> &'static str {
         match self {
             Target::Setting(setting) => setting.name,
@@ -135,7 +142,7 @@ impl Target {
     pub(super) fn is_fixed(&self) -> bool {
         match self {
             Target::Setting(setting) => setting.reach != Reach::Live,
-            // An alias can be changed if its setting can.
+            // An alias can be changed at runtime only if its underlying setting can.
             Target::Alias(alias) => {
                 Setting::find(alias.of).is_some_and(|setting| setting.reach != Reach::Live)
             }
@@ -153,7 +160,7 @@ impl Target {
         }
     }
 
-    /// Whether this is the present value.
+    /// Returns whether `value` equals the setting's current value.
     fn keeps(&self, config: &Config, value: &[u8]) -> bool {
         let Ok(text) = std::str::from_utf8(value) else { return false };
         match self {
@@ -171,7 +178,7 @@ impl Target {
 
     pub(super) fn show(&self, config: &Config) -> String {
         match self {
-            // A client does not know where the server was started.
+            // Report an absolute path, because clients do not know the server's working directory.
             Target::Setting(setting) if setting.name == "dir" => {
                 let path = std::path::absolute(&config.dir);
                 path.as_ref().unwrap_or(&config.dir).display().to_string()
@@ -183,10 +190,12 @@ impl Target {
     }
 }
 
-/// Passwords that only Redis has. A client may try to set them.
+/// Password settings that exist only in Redis. They must still be redacted, because a client may
+/// try to set them.
 const REDIS_SECRETS: [&str; 2] = ["tls-client-key-file-pass", "tls-key-file-pass"];
 
-/// Whether the value of this name must be hidden, as in `SLOWLOG` and `MONITOR`.
+/// Returns whether the value of this setting must be redacted, for example in `SLOWLOG` and
+/// `MONITOR`.
 pub fn is_secret(name: &[u8]) -> bool {
     let Ok(name) = std::str::from_utf8(name).map(usual_name) else { return false };
     let setting = Setting::find(name);
@@ -195,7 +204,7 @@ pub fn is_secret(name: &[u8]) -> bool {
 }
 
 impl LiveConfig {
-    /// The settings at the start.
+    /// Creates the live configuration from the settings loaded at startup.
     pub fn new(config: Config, sources: &Sources) -> LiveConfig {
         let hot = Hot::default();
         hot.follow(&config);
@@ -207,40 +216,42 @@ impl LiveConfig {
         LiveConfig { hot, current, sources: sources.clone(), file, changed, password_given }
     }
 
-    /// Where the settings of the start came from.
+    /// Returns the sources from which the settings were loaded at startup.
     pub fn sources(&self) -> &Sources {
         &self.sources
     }
 
-    /// Whether the next start gets `requirepass` from a variable or an option instead of the file.
+    /// Returns whether a restart will take `requirepass` from an environment variable or
+    /// command-line option instead of the file.
     pub fn file_cannot_say_password(&self) -> bool {
         matches!(self.password_given, Place::Variable(_) | Place::Flag(_))
     }
 
-    /// The settings that are read often.
+    /// Returns the lock-free copies of frequently read settings.
     pub fn hot(&self) -> &Hot {
         &self.hot
     }
 
-    /// A snapshot of all settings.
+    /// Returns a snapshot of all settings.
     pub fn current(&self) -> Arc<Config> {
-        // The lock protects a single assignment, so a panic leaves a complete value.
+        // The lock guards only a single assignment, so even a panic cannot leave a partial value.
         Arc::clone(&self.current.read())
     }
 
-    /// Runs `act` while the settings cannot change.
+    /// Runs `act` on the current settings while blocking concurrent changes.
     pub fn hold<T>(&self, act: impl FnOnce(&Config) -> T) -> T {
         let _changed = self.changed.lock();
         act(&self.current())
     }
 
-    /// The file of the settings.
+    /// Returns the path of the configuration file, if there is one.
     pub fn file(&self) -> Option<&std::path::Path> {
         self.file.as_deref()
     }
 
-    /// The names and values that match any of the patterns, for `CONFIG GET`. A name without `*`,
-    /// `?` and `[` is returned as it was given. `matches` compares a pattern with a name.
+    /// Returns the names and values of the settings that match any of `patterns`, for `CONFIG GET`.
+    /// `matches` tests a pattern against a name. A name without `*`, `?` or `[` is echoed as the
+    /// client spelled it.
     pub fn get(
         &self,
         patterns: &[&[u8]],
@@ -269,8 +280,8 @@ impl LiveConfig {
         found
     }
 
-    /// Changes all settings in `pairs`, or none. `act` applies the changes to the server, and can
-    /// refuse them.
+    /// Atomically changes all settings in `pairs`. `act` applies the changes to the server and may
+    /// reject them.
     pub fn set(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -282,7 +293,7 @@ impl LiveConfig {
         Ok(changes)
     }
 
-    /// Records the source that `REPLICAOF` has named, so that `CONFIG REWRITE` saves it.
+    /// Records the primary set by `REPLICAOF`, so that `CONFIG REWRITE` saves it.
     pub fn set_replicaof(&self, source: Option<Source>) {
         let mut changed = self.changed.lock();
         let mut config = Config::clone(&self.current());
@@ -291,7 +302,7 @@ impl LiveConfig {
         changed.insert("replicaof");
     }
 
-    /// The caller holds the lock of `changed`.
+    /// Validates, applies and publishes a change. The caller must hold the `changed` lock.
     pub(super) fn change(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -314,10 +325,12 @@ impl LiveConfig {
     }
 }
 
-/// A name as it was given, its meaning, and the value.
+/// One assignment in `CONFIG SET`: the name that the client sent, what it resolves to, and the new
+/// value.
 pub(super) type Wanted<'a> = (String, Target, &'a [u8]);
 
-/// The meanings of the names. Of several errors, the one that Redis reports.
+/// Resolves the setting names in a `CONFIG SET` command. If there are several errors, returns the
+/// one that Redis would report.
 pub(super) fn resolve<'a>(
     pairs: &[(&[u8], &'a [u8])],
     before: &Config,
@@ -338,7 +351,7 @@ pub(super) fn resolve<'a>(
     Ok(wanted)
 }
 
-/// The settings after the change.
+/// Returns a validated copy of `before` with the assignments applied.
 pub(super) fn amended(before: &Config, wanted: &[Wanted<'_>]) -> Result<Config, SetError> {
     let mut after = before.clone();
     for (name, target, value) in wanted.iter().filter(|(_, target, _)| !target.is_fixed()) {
@@ -359,14 +372,14 @@ pub(super) fn amended(before: &Config, wanted: &[Wanted<'_>]) -> Result<Config, 
     Err(SetError::Failed { name, why: format!("{}; {}", mismatch.what, mismatch.advice) })
 }
 
-/// The names of the settings that differ.
+/// Returns the names of the settings that differ between `before` and `after`.
 fn differing(before: &Config, after: &Config) -> Vec<&'static str> {
     let differs = |setting: &&Setting| !(setting.same)(before, after);
     let settings = SETTINGS.iter().filter(differs).map(|setting| setting.name);
     settings.chain(after.redis.differing(&before.redis)).collect()
 }
 
-/// Text of a client for a reply of one line.
+/// Replaces line breaks in client input, so that it can be included in a single-line reply.
 pub(super) fn one_line(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(['\r', '\n'], " ")
 }

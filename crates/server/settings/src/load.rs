@@ -1,10 +1,11 @@
-//! Loads settings from the file, the environment and options. Each overrides those before it.
+//! Loads the settings from the configuration file, the environment and the command line, in
+//! increasing order of precedence.
 //!
 //! ```text
 //!  defaults ◀── file ◀── ARYAVARTH_* ◀── --flags      then: do they go together?
 //! ```
 //!
-//! All sources are read before an error is reported, so that the user sees all errors at once.
+//! All sources are read before any error is reported, so that the user sees every error in one run.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -23,39 +24,42 @@ use super::setting::{PREFIX, Reach, Setting, unknown};
 use super::table::Config;
 use super::types::{BindAddress, Bytes, Switch};
 
-/// The environment variable with the path of the file.
+/// The environment variable that holds the path of the configuration file.
 pub const FILE_VARIABLE: &str = "ARYAVARTH_CONFIG";
 
-/// Environment variables that are no settings. The last two are those of the command line.
+/// `ARYAVARTH_*` variables that are not settings. The last two belong to the command-line client.
 const OTHER_VARIABLES: [&str; 4] =
     [FILE_VARIABLE, IMAGE_VARIABLE, "ARYAVARTH_ADDR", "ARYAVARTH_FROM_PASSWORD"];
 
-/// Security settings that must not be empty in environment variables and options, where a script
-/// can leave them empty by mistake. In the file, an empty value is intended.
+/// Security settings that must not be empty in an environment variable or command-line option,
+/// where a script could leave them empty by mistake. An empty value in the file is taken to be
+/// intentional.
 const PROTECTING: [&str; 4] =
     ["requirepass", "aclfile", "cluster-secret-file", "sentinel-password"];
 
-/// The checkpoint interval of a node. A young store writes about a tenth of its data as
-/// checkpoints. A node may start more slowly than a standalone server, as other nodes serve
-/// meanwhile.
+/// Default checkpoint interval for cluster nodes. In a new store, checkpoints add about a tenth to
+/// the data written. A node can afford a slower startup than a standalone server, because the other
+/// nodes keep serving.
 const CHECKPOINT_INTERVAL_IN_CLUSTER: Bytes = Bytes(128 << 20);
 
-/// The sources of settings.
+/// The inputs from which the configuration is loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// The file. If `None`, `ARYAVARTH_CONFIG` can name it.
+    /// Path of the configuration file. If `None`, it may be given by `ARYAVARTH_CONFIG`.
     pub file: Option<PathBuf>,
-    /// Environment variables. Outside the image, only those of this server count.
+    /// The environment variables. Outside the container image, only this server's own variables are
+    /// used.
     pub environment: Vec<(OsString, OsString)>,
-    /// Options and their values, without the leading `--`. The last of two equal ones counts.
+    /// Command-line options and their values, without the leading `--`. If an option is repeated,
+    /// the last value wins.
     pub flags: Vec<(String, String)>,
-    /// What `redis-server` was started with. It overrides all others.
+    /// The arguments given when running as `redis-server`, which override all other sources.
     pub redis: Option<RedisArguments>,
 }
 
 impl Sources {
-    /// Removes the variables that request protections. A client, such as a health check, reads the
-    /// settings without them.
+    /// Removes the environment variables that request security protections. Clients such as the
+    /// health check load the settings without them.
     pub fn remove_requests(&mut self) {
         let asks =
             |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);
@@ -64,7 +68,7 @@ impl Sources {
 }
 
 impl Config {
-    /// Loads and checks the settings. Returns all errors.
+    /// Loads and validates the settings, reporting all errors together.
     pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         if sources.redis.is_some() {
@@ -92,7 +96,8 @@ impl Config {
         if config.replicated == Switch::Yes {
             config.cluster = Switch::Yes;
         }
-        // Conflicts may be caused by invalid values, so they are checked only if there are none.
+        // Check for conflicts only if all values are valid, because an invalid value can cause
+        // spurious conflicts.
         if problems.is_empty() {
             problems =
                 check(&config).into_iter().map(|mismatch| mismatch.problem(&config)).collect();
@@ -102,13 +107,13 @@ impl Config {
         if problems.is_empty() { Ok(config) } else { Err(ConfigError { problems }) }
     }
 
-    /// Applies the defaults of `redis-server`: it listens on all addresses and on one port only.
+    /// Applies the `redis-server` defaults: listen on all addresses, and open no admin port.
     fn suit_redis(&mut self) {
         self.bind = BindAddress::all();
         self.admin_address = None;
     }
 
-    /// Applies the defaults of a cluster.
+    /// Applies the defaults that differ for cluster nodes.
     fn suit_cluster(&mut self) {
         let is_free = self.place_of("checkpoint-interval") == Place::Default;
         if self.cluster == Switch::Yes && is_free {
@@ -116,7 +121,7 @@ impl Config {
         }
     }
 
-    /// How clients see the cluster, if the server is a node of one.
+    /// Returns whether a cluster appears to clients as sharded or as a single replicated server.
     pub fn mode(&self) -> Mode {
         match self.replicated {
             Switch::Yes => Mode::Replicated,
@@ -124,13 +129,13 @@ impl Config {
         }
     }
 
-    /// The place where a setting was given, for errors of later steps.
+    /// Returns where a setting was configured, for use in later error messages.
     pub fn place_of(&self, name: &str) -> Place {
         self.origins.of(name)
     }
 }
 
-/// The file that `CONFIG REWRITE` changes, if any.
+/// Returns the file that `CONFIG REWRITE` updates, if any.
 pub fn file_of(sources: &Sources) -> Option<PathBuf> {
     match &sources.redis {
         Some(arguments) => arguments.file.clone(),
@@ -138,7 +143,7 @@ pub fn file_of(sources: &Sources) -> Option<PathBuf> {
     }
 }
 
-/// The file in TOML, if any.
+/// Returns the path of the TOML configuration file, if any.
 fn toml_file(sources: &Sources) -> Option<PathBuf> {
     let named = || {
         let variable = sources.environment.iter().find(|(name, _)| name == FILE_VARIABLE);
@@ -147,8 +152,8 @@ fn toml_file(sources: &Sources) -> Option<PathBuf> {
     sources.file.clone().or_else(named)
 }
 
-/// Applies the options of `redis-server` and the variables of the image. Returns the protections
-/// that the variables ask for.
+/// Applies the `redis-server` options and the container image's variables. Returns the security
+/// protections that the variables request.
 fn take_redis_options(
     config: &mut Config,
     sources: &Sources,
@@ -173,7 +178,7 @@ fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(),
         return Ok(());
     }
     let place = Place::Variable(name.clone().into_owned());
-    // Only names in upper case with `_` are valid.
+    // Accept only the canonical variable name, in uppercase with underscores.
     let setting = Setting::find(&rest.replace('_', "-")).filter(|found| found.variable() == name);
     let Some(setting) = setting else {
         return Err(unknown(place, rest, Setting::variable));
@@ -185,8 +190,8 @@ fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(),
     assign(config, setting, value, place)
 }
 
-/// Whether Kubernetes sets this variable in each pod for a service:
-/// `…_SERVICE_HOST`, `…_SERVICE_PORT_<name>`, `…_PORT=tcp://…`,
+/// Returns whether this is one of the service discovery variables that Kubernetes injects into
+/// every pod: `…_SERVICE_HOST`, `…_SERVICE_PORT_<name>`, `…_PORT=tcp://…` or
 /// `…_PORT_6379_TCP_ADDR`.
 pub fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
     let is_port = |part: &str| part.starts_with(|first: char| first.is_ascii_digit());

@@ -1,10 +1,10 @@
-//! The order of the names in replies of `CONFIG GET`.
+//! Defines the order in which `CONFIG GET` lists settings.
 //!
 //! ```text
 //!  settings │ aliases │ options of Redis by topic, each with its older name │ names of Valkey
 //! ```
 //!
-//! An option keeps its place when it gets an effect, and so becomes a row of the table of settings.
+//! A Redis option keeps its position when it is implemented and moves into the settings table.
 
 use std::sync::LazyLock;
 
@@ -12,7 +12,8 @@ use super::aliases::ALIASES;
 use super::redis::{SYNONYMS, options};
 use super::{Reach, SETTINGS};
 
-/// An option, and the names that are listed before it instead of at the place of their rows.
+/// Pairs of an option and the names to list directly before it, instead of in their declaration
+/// order.
 const LISTED_BEFORE: &[(&str, &str)] = &[
     (
         "aof-disable-auto-gc",
@@ -43,7 +44,7 @@ const LISTED_BEFORE: &[(&str, &str)] = &[
     ),
 ];
 
-/// All names for `CONFIG GET`.
+/// Every name that `CONFIG GET` knows, in reply order.
 pub(crate) static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let moved: Vec<&str> = LISTED_BEFORE.iter().flat_map(|(_, names)| names.split(' ')).collect();
     let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);

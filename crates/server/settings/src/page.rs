@@ -1,4 +1,4 @@
-//! Generates the documentation of the settings: a page, and a file with all defaults.
+//! Generates the settings reference and a sample configuration file with all defaults.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use super::redis::{RESTRICTED, RedisOption, SYNONYMS, groups};
 use super::setting::{Reach, Section, Setting};
 use super::table::SETTINGS;
 
-/// The text before the tables.
+/// The introduction that precedes the tables in the settings reference.
 const INTRODUCTION: &str = "\
 # Settings of the server
 
@@ -76,7 +76,7 @@ and `ACL` [change all nodes, too](replicated.md#users-and-settings).
 * **Backups** contain neither settings nor users.
 ";
 
-/// `docs/configuration.md`.
+/// Generates the contents of `docs/configuration.md`.
 pub fn documentation() -> String {
     let mut page = INTRODUCTION.to_owned();
     for section in Section::ALL {
@@ -103,7 +103,7 @@ pub fn documentation() -> String {
     page
 }
 
-/// The section about the names of Redis.
+/// Appends the section about Redis setting names.
 fn redis(page: &mut String) {
     page.push_str(
         "\n## Names of Redis settings\n\n`redis-server` and `CONFIG` recognize every setting of Redis 8.8 and \
@@ -147,7 +147,7 @@ fn with_default(option: &RedisOption) -> String {
     }
 }
 
-/// `deploy/aryavarth.toml`: all settings with their defaults, commented out.
+/// Generates `deploy/aryavarth.toml`, which lists every setting with its default, commented out.
 pub fn commented_file() -> String {
     let mut file = "\
 # All settings of the server with their defaults. To change one, remove the # and edit the value.
@@ -188,12 +188,12 @@ fn live(setting: &Setting) -> &'static str {
     }
 }
 
-/// Escapes text for a table.
+/// Escapes text for a Markdown table cell.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
-/// Wraps the text of a comment.
+/// Wraps `text` into lines for a comment in the sample file.
 fn wrapped(text: &str) -> Vec<String> {
     const WIDTH: usize = 96;
     let mut lines: Vec<String> = Vec::new();

@@ -1,11 +1,16 @@
-//! Protections that an operator has asked for. Each is in force, or the start fails.
+//! Ensures that the server never starts without a security protection that the operator asked for.
+//!
+//! With several configuration sources, a password or TLS setting could be overridden, or ignored
+//! because its variable is misspelled. Anything that asks for a protection is therefore recorded as
+//! a request, and startup fails unless every request is met.
 //!
 //! ```text
 //!  variables ─▶ requests ──┐
 //!  all sources ─▶ Config ──┴─▶ a problem for each request that the final settings do not meet
 //! ```
 //!
-//! Requests are compared with the final settings, so no order of sources can drop a protection.
+//! Requests are checked against the final settings, so the precedence of sources cannot silently
+//! drop a protection.
 
 use std::ffi::OsString;
 
@@ -27,7 +32,8 @@ pub enum Protection {
     SentinelPassword,
 }
 
-/// Names of variables that ask for a protection, without prefix, separators and a final `FILE`.
+/// Variable names that request each protection, normalized by removing the prefix, separators and a
+/// trailing `FILE`.
 const NAMES: [(Protection, &[&str]); 6] = [
     (
         Protection::Password,
@@ -67,7 +73,7 @@ const NAMES: [(Protection, &[&str]); 6] = [
     (Protection::ClusterSecret, &["clustersecret"]),
 ];
 
-/// Options that ask for a protection.
+/// Command-line options that request a protection when they appear in a variable's value.
 const OPTIONS: [(Protection, &str); 4] = [
     (Protection::Password, "--requirepass"),
     (Protection::AclFile, "--aclfile"),
@@ -88,7 +94,7 @@ impl Protection {
         }
     }
 
-    /// What it is, and the setting that provides it.
+    /// Returns a description of the protection and the name of the setting that enables it.
     fn description(self) -> (&'static str, &'static str) {
         match self {
             Protection::Password => ("a password", "requirepass"),
@@ -102,11 +108,11 @@ impl Protection {
     }
 }
 
-/// A protection, and the place that asks for it.
+/// A security protection that the operator asked for, and where it was requested.
 pub struct Request(pub Protection, pub Place);
 
 impl Request {
-    /// The problem, if the protection is absent.
+    /// Returns an error if `config` does not enable the requested protection.
     pub fn unmet(self, config: &Config) -> Option<Problem> {
         let Request(protection, place) = self;
         let (wanted, setting) = protection.description();
@@ -122,7 +128,8 @@ impl Request {
     }
 }
 
-/// The requests of this server's own sources. `config` has no options of Redis yet.
+/// Returns the protections requested through this server's native configuration sources. Must be
+/// called before the Redis options are applied to `config`.
 pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Vec<Request> {
     use Protection::{AclFile, ClusterSecret, Password, SentinelPassword, Tls};
     let given = [Password, AclFile, Tls, ClusterSecret, SentinelPassword].into_iter();
@@ -140,7 +147,8 @@ pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Ve
     requests
 }
 
-/// The request of a certificate or key that would be unused. `config` has all sources.
+/// Returns a request for TLS if a certificate or key is configured but would go unused. Must be
+/// called after all sources have been applied.
 pub fn certificate_request(config: &Config) -> Option<Request> {
     let is_for_source =
         config.place_of("tls-port") != Place::Default || config.tls_replication == Switch::Yes;
@@ -149,11 +157,12 @@ pub fn certificate_request(config: &Config) -> Option<Request> {
     Some(Request(Protection::Tls, config.place_of(setting)))
 }
 
-/// The login of the command line. An operator who gives it to a server expects a password.
+/// The variables that hold the command-line client's credentials. An operator who sets them on a
+/// server expects it to require a password.
 pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
 
-/// The requests of a variable whose name resembles that of a protection, or whose value has the
-/// option of one. The prefix may be misspelled, too.
+/// Returns the protections that a variable appears to request, because its name resembles a known
+/// one or its value contains a security option. A misspelled prefix is tolerated too.
 pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
     let lower = name.trim().to_ascii_lowercase();
     let after_similar_prefix = || {
@@ -164,7 +173,8 @@ pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
     let Some(rest) = after_similar_prefix().or_else(after_prefix) else { return Vec::new() };
     let rest = rest.replace(['_', '-', '.'], "");
     let rest = rest.trim_end_matches("file");
-    // Short words are too close to others: `AUTH` to `AUTO`, `TLS` to `TTL`.
+    // Match short names only exactly, because they resemble unrelated ones, such as `AUTH` and
+    // `AUTO`, or `TLS` and `TTL`.
     let is_like = |known: &&str| {
         let with_file = format!("{known}file");
         *known == rest
@@ -183,7 +193,7 @@ pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
     protections.map(|protection| Request(protection, Place::Variable(name.to_owned()))).collect()
 }
 
-/// A switch as people write it in variables.
+/// Parses a boolean in any of the spellings that are common in environment variables.
 pub fn switch(text: &str) -> Option<Switch> {
     match text.trim().to_ascii_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Some(Switch::Yes),
@@ -193,12 +203,13 @@ pub fn switch(text: &str) -> Option<Switch> {
 }
 
 impl Config {
-    /// Whether `requirepass` or a `user` line makes clients log in.
+    /// Returns whether `requirepass` or a `user` line requires clients to authenticate.
     pub(crate) fn has_password(&self) -> bool {
         self.requirepass.reveal().is_some() || self.user.iter().any(|it| closes_default(&it.line))
     }
 
-    /// Also true if the `aclfile` cannot be read: the server then stops with a better error.
+    /// Returns whether the `aclfile` requires clients to authenticate. An unreadable file counts as
+    /// `true`, because startup then fails later with a clearer error.
     pub(crate) fn aclfile_requires_login(&self) -> bool {
         let Some(path) = &self.aclfile else { return false };
         let Ok(bytes) = disk::read(path) else { return true };
@@ -206,7 +217,8 @@ impl Config {
         text.lines().filter_map(|line| line.trim().strip_prefix("user")).any(closes_default)
     }
 
-    /// A setting that restricts clients, and that a process could bypass by joining as a node.
+    /// Returns the name of a setting that restricts clients and that a process could bypass by
+    /// joining as a node, if there is one.
     pub fn client_protection(&self) -> Option<&'static str> {
         use Protection::{AclFile, DisabledCommands, LocalClients, SentinelPassword, Tls};
         let has_remote_peers = self.peer_address.is_some_and(|peer| !peer.ip().is_loopback());
@@ -225,7 +237,7 @@ impl Config {
     }
 }
 
-/// Whether a user's name and rules are those of a `default` that needs a login.
+/// Returns whether `line` defines the `default` user in a way that requires authentication.
 fn closes_default(line: &str) -> bool {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     let has = |rule: &str| words.iter().any(|word| word.eq_ignore_ascii_case(rule));

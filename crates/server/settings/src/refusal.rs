@@ -1,23 +1,24 @@
-//! Why a value is refused, in the words of Redis for clients, and in detail for operators.
+//! Errors for invalid setting values, worded like Redis for clients and in more detail for
+//! operators.
 
 use std::borrow::Cow;
 
-/// Why a value is refused.
+/// The reason why a setting's value was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Not an integer.
+    /// The value is not an integer.
     NotInteger,
-    /// Not a size.
+    /// The value is not a valid size.
     NotMemory,
-    /// Neither yes nor no.
+    /// The value is neither `yes` nor `no`.
     NotYesOrNo,
-    /// None of these words.
+    /// The value is not one of the listed keywords.
     NotOneOf(&'static [&'static str]),
-    /// Out of bounds. Both bounds are formatted.
+    /// The value is out of range. The bounds are already formatted for display.
     OutOfBounds { least: String, most: String },
-    /// The value in the file has this type, which is wrong.
+    /// The value has the wrong TOML type. Holds a description of the type that was found.
     Type(&'static str),
-    /// Another reason.
+    /// Any other problem, described by the message.
     Other(Cow<'static, str>),
 }
 
@@ -26,7 +27,7 @@ impl Refusal {
         Refusal::Other(what.into())
     }
 
-    /// The end of the error of `CONFIG SET`, as in Redis 7.2.
+    /// Returns the reason as Redis 7.2 words it at the end of a `CONFIG SET` error.
     pub fn for_client(&self) -> String {
         match self {
             Refusal::NotInteger => "argument couldn't be parsed into an integer".to_owned(),
@@ -43,7 +44,7 @@ impl Refusal {
         }
     }
 
-    /// The error for operators, which is followed by the allowed values.
+    /// Returns the reason as worded for operators. The caller appends the allowed values.
     pub fn for_operator(&self) -> String {
         match self {
             Refusal::NotInteger => "not a whole number".to_owned(),

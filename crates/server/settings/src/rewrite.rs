@@ -1,10 +1,11 @@
-//! `CONFIG REWRITE`: writes the changes of clients to the file.
-//!
-//! Comments, order and notation are preserved. Settings from the environment or from options are
-//! not written, as the next start gets them from there, and secrets in variables do not belong in a
+//! Implements `CONFIG REWRITE`, which saves the settings changed by clients to the configuration
 //! file.
 //!
-//! Invariant: a file with which the server would start is replaced only by another such file.
+//! Comments, ordering and notation are preserved. Settings from the environment or the command line
+//! are not written, because the next startup reads them from there again, and secrets from
+//! variables do not belong in a file.
+//!
+//! A file that the server could start with is never replaced by one that it could not.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,25 +23,26 @@ use super::redis;
 use super::setting::Setting;
 use super::table::Config;
 
-/// The comment before the first setting that is added.
+/// The comment written above the first appended setting.
 const HEADING: &str = "# Written by CONFIG REWRITE";
 
-/// What to do with the users in the file.
+/// What `CONFIG REWRITE` does with the users defined in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Users {
-    /// They are in an `aclfile`, or have not changed.
+    /// Leaves the users alone, because they are unchanged or stored in an `aclfile`.
     Keep,
-    /// Replace them with these, each as after `ACL SETUSER`.
+    /// Replaces the users with these definitions, each written like the arguments of `ACL SETUSER`.
     Replace(Vec<String>),
 }
 
-/// Why the file was not changed. `Display` gives the error reply of Redis 7.2, without the `-`.
+/// An error from `CONFIG REWRITE`, which leaves the file unchanged. It displays as the Redis 7.2
+/// error reply, without the leading `-`.
 #[derive(Debug)]
 pub enum RewriteError {
-    /// The server was started without a file.
+    /// The server was started without a configuration file.
     NoFile,
     Io(io::Error),
-    /// The file has become invalid since the start.
+    /// The configuration file has become invalid since startup.
     Syntax(String),
 }
 
@@ -57,22 +59,23 @@ impl fmt::Display for RewriteError {
 impl std::error::Error for RewriteError {}
 
 impl LiveConfig {
-    /// Writes the changes of clients to the file. After an error, the file is unchanged.
+    /// Saves the settings that clients have changed to the configuration file. On error, the file
+    /// is left unchanged.
     pub fn rewrite(&self, users: &Users) -> Result<(), RewriteError> {
-        // Locked until the end, as two rewrites at once would overwrite each other.
+        // Hold the lock throughout, because concurrent rewrites would overwrite each other.
         let changed = self.changed.lock();
         self.write(&changed, &self.current(), users)
     }
 
-    /// Whether a start with the present file and options would follow a source.
+    /// Returns whether the server would start as a replica with the current file and options.
     pub fn follows_at_start(&self) -> bool {
         Config::load(&self.sources).is_ok_and(|next| next.replicaof.is_some())
     }
 
-    /// Removes `replicaof` from the file, and nothing else.
+    /// Removes `replicaof` from the configuration file without saving any other change.
     ///
     /// # Errors
-    /// Why the next start would still follow a source.
+    /// Returns the reason if the server would still start as a replica.
     pub fn remove_saved_replicaof(&self) -> Result<(), String> {
         let _changed = self.changed.lock();
         if !self.follows_at_start() {
@@ -88,7 +91,7 @@ impl LiveConfig {
         }
     }
 
-    /// Gives the settings `changed` in the file their values in `current`.
+    /// Updates the `changed` settings in the file to their values in `current`.
     fn write(
         &self,
         changed: &BTreeSet<&'static str>,
@@ -125,12 +128,13 @@ impl LiveConfig {
         disk::replace_checked(path, bytes, |new| self.check_start(new)).map_err(RewriteError::Io)
     }
 
-    /// Loads the settings as the next start would, with the file `new` in place of the present one.
+    /// Checks that the server could start with `new` as its configuration file.
     fn check_start(&self, new: &Path) -> io::Result<()> {
         let mut sources = self.sources.clone();
         *sources.redis.as_mut().map_or(&mut sources.file, |it| &mut it.file) = Some(new.to_owned());
         match Config::load(&sources) {
-            // Otherwise the cause is not in the changes, such as a host name that is unknown now.
+            // Reject the new file only if the old one still loads. Otherwise the error has an
+            // unrelated cause, such as a host name that no longer resolves.
             Err(error) if Config::load(&self.sources).is_ok() => {
                 let own = self.file.as_deref().unwrap_or(new).display().to_string();
                 let why = error.problems[0].to_string().replace(&new.display().to_string(), &own);
@@ -141,7 +145,7 @@ impl LiveConfig {
     }
 }
 
-/// The settings in the file.
+/// Parses the settings that the file currently contains.
 fn standing(path: &Path, text: &str) -> Result<Config, RewriteError> {
     let mut config = Config::default();
     let problems = Source::new(path.to_owned(), text.to_owned()).read_into(&mut config);
@@ -167,13 +171,13 @@ fn put(text: &mut String, name: &str, literal: &str) {
     }
 }
 
-/// The position of a setting's value, without surrounding spaces and comments.
+/// Returns the byte range of a setting's value, excluding surrounding whitespace and comments.
 fn value_range(text: &str, name: &str) -> Option<Range<usize>> {
     let table = DeTable::parse(text).expect("`standing` has read the file without a problem");
     table.get_ref().get(name).map(|value| value.span())
 }
 
-/// Adds a setting at the end, the first one after a heading.
+/// Appends a setting to the file, adding the `CONFIG REWRITE` heading if it is missing.
 fn append(text: &mut String, name: &str, literal: &str) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');

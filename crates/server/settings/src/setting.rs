@@ -1,4 +1,4 @@
-//! The properties of a setting, and lookup by name.
+//! The metadata of a setting, and lookup by name.
 
 use super::error::{Place, Problem};
 use super::kind::Written;
@@ -9,7 +9,7 @@ use super::table::{Config, SETTINGS};
 /// The prefix of the server's environment variables.
 pub const PREFIX: &str = "ARYAVARTH_";
 
-/// A section of the documentation.
+/// A section of the settings reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     Network,
@@ -19,7 +19,7 @@ pub enum Section {
     Cluster,
     Observation,
     Replication,
-    /// Settings that only imitate a Redis. Nodes need not agree in them.
+    /// Settings that exist only for compatibility with Redis. They may differ between nodes.
     Compatibility,
 }
 
@@ -49,45 +49,46 @@ impl Section {
     }
 }
 
-/// Where and when a setting can be given.
+/// Where and when a setting can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// At the start, and by `CONFIG SET`.
+    /// Can be set at startup and changed with `CONFIG SET`.
     Live,
-    /// At the start.
+    /// Can only be set at startup.
     Restart,
-    /// At the start, only in the file.
+    /// Can only be set at startup, and only in the configuration file.
     FileOnly,
 }
 
-/// Whether a value may be shown to others.
+/// Whether a setting's value is a secret that must be redacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secrecy {
     Plain,
     Secret,
 }
 
-/// The inclusive bounds of a number.
+/// The inclusive minimum and maximum of a numeric setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     pub least: i64,
     pub most: i64,
 }
 
-/// Parses a text and stores it in the settings.
+/// A function that parses text and stores the result in one field of `Config`.
 type TakeText = fn(&mut Config, &str, Option<Bounds>) -> Result<(), Refusal>;
 
-/// Parses a value of the file and stores it in the settings.
+/// A function that parses a TOML value and stores the result in one field of `Config`.
 type TakeValue = fn(&mut Config, Written<'_>, Option<Bounds>) -> Result<(), Refusal>;
 
-/// A setting of the table. The functions access its field in `Config`.
+/// One entry of the settings table: its metadata, and functions that access its field in `Config`.
 pub struct Setting {
-    /// The name in the file and for `CONFIG`. It is that of Redis, if Redis has the setting.
+    /// The name used in the file and by `CONFIG`. It matches the Redis name if Redis has the
+    /// setting.
     pub name: &'static str,
-    /// The description in one line.
+    /// A one-line description for `--help` and the documentation.
     pub help: &'static str,
     pub section: Section,
-    /// The unit of a number, unless the value contains it.
+    /// The unit of a numeric setting, or empty if values include their own unit.
     pub unit: &'static str,
     pub bounds: Option<Bounds>,
     pub reach: Reach,
@@ -105,17 +106,17 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// The setting with this name, in any case.
+    /// Looks up a setting by name, ignoring case.
     pub fn find(name: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|setting| setting.name.eq_ignore_ascii_case(name))
     }
 
-    /// The name of the environment variable.
+    /// Returns the name of the setting's environment variable.
     pub fn variable(&self) -> String {
         format!("{PREFIX}{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// The allowed values, as text.
+    /// Returns a description of the allowed values.
     pub fn allowed(&self) -> String {
         if !self.choices.is_empty() {
             return self.choices.join(", ");
@@ -133,21 +134,23 @@ impl Setting {
         }
     }
 
-    /// The default in the notation of the file.
+    /// Returns the default value as a TOML literal.
     pub fn default_literal(&self) -> String {
         (self.literal)(&Config::default())
     }
 
-    /// The default in the notation of an option.
+    /// Returns the default value as it would be written on the command line.
     fn default_word(&self) -> String {
-        // The file's notation is shorter for sizes and times, but not for lists and switches.
+        // Prefer the TOML notation for strings, because it is shorter for sizes and durations. It
+        // does not suit lists and booleans.
         match self.default_literal().strip_prefix('"') {
             Some(text) => text.trim_end_matches('"').to_owned(),
             None => (self.show)(&Config::default()),
         }
     }
 
-    /// Values that this setting accepts. Empty if the text of the allowed values has some.
+    /// Returns example values for error messages, or none if the description of the allowed values
+    /// already gives some.
     pub(super) fn examples(&self) -> Vec<String> {
         let fits = |text: &&str| (self.parse)(&mut Config::default(), text, self.bounds).is_ok();
         let mut examples: Vec<String> =
@@ -158,7 +161,7 @@ impl Setting {
         examples
     }
 
-    /// The problem of a refused value. `shown` is the value, if it is text.
+    /// Builds the error for a rejected value. `shown` is the value's text, if it has any.
     pub(super) fn problem(&self, place: Place, shown: Option<&str>, refusal: &Refusal) -> Problem {
         let said = refusal.for_operator();
         let what = match (shown, self.secrecy, refusal) {
@@ -169,7 +172,7 @@ impl Setting {
             _ => said,
         };
         let examples = match refusal {
-            // The allowed values or their bounds are examples already.
+            // The list of choices or the bounds already serve as examples.
             Refusal::NotOneOf(_) | Refusal::NotYesOrNo | Refusal::OutOfBounds { .. } => Vec::new(),
             _ => self.examples(),
         };
@@ -187,7 +190,7 @@ impl std::fmt::Debug for Setting {
     }
 }
 
-/// Truncates a value for a message.
+/// Truncates a long value for display in an error message.
 fn short(text: &str) -> String {
     const MAX_SHOWN: usize = 60;
     match text.char_indices().nth(MAX_SHOWN) {
@@ -196,7 +199,7 @@ fn short(text: &str) -> String {
     }
 }
 
-/// The problem of an unknown name. `spell` formats the name of a similar setting.
+/// Builds the error for an unknown setting, suggesting a similar name formatted by `spell`.
 pub(super) fn unknown(place: Place, name: &str, spell: impl Fn(&Setting) -> String) -> Problem {
     let meant = super::aliases::written_as(name)
         .or_else(|| closest(name, SETTINGS.iter().map(|setting| setting.name)));
@@ -210,24 +213,24 @@ pub(super) fn unknown(place: Place, name: &str, spell: impl Fn(&Setting) -> Stri
     }
 }
 
-/// An option of the command line.
+/// Describes the command-line option for a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
-    /// The name without the leading `--`.
+    /// The option's name, without the leading `--`.
     pub name: &'static str,
-    /// The description in one line.
+    /// A one-line description for `--help`.
     pub help: &'static str,
-    /// The allowed values, as text.
+    /// A description of the allowed values.
     pub allowed: String,
-    /// The name of the environment variable.
+    /// The name of the equivalent environment variable.
     pub variable: String,
-    /// The default in the notation of an option.
+    /// The default value, as it would be written on the command line.
     pub default: String,
-    /// The help heading.
+    /// The heading under which `--help` lists the option.
     pub heading: &'static str,
 }
 
-/// The options for all settings, in the order of the documentation.
+/// Returns the command-line options for all settings, in documentation order.
 pub fn flags() -> impl Iterator<Item = Flag> {
     let on_the_command_line = |setting: &&Setting| setting.reach != Reach::FileOnly;
     SETTINGS.iter().filter(on_the_command_line).map(|setting| Flag {

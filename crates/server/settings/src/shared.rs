@@ -1,4 +1,4 @@
-//! Settings that can be the same on all nodes of a cluster: which ones, and how a node applies them.
+//! Determines which settings can be cluster-wide, and applies them on a node.
 
 use super::live::{
     Changes, Declined, LiveConfig, SetError, Target, amended, is_secret, one_line, resolve,
@@ -7,7 +7,7 @@ use super::setting::Section;
 use super::table::{Config, SETTINGS};
 use super::types::Switch;
 
-/// Live settings that describe a machine, besides paths and announced addresses.
+/// Live settings that are specific to one machine, in addition to paths and announced addresses.
 const OF_MACHINE: [&str; 7] = [
     "admin-hosts",
     "availability-zone",
@@ -18,14 +18,15 @@ const OF_MACHINE: [&str; 7] = [
     "socket-mark-id",
 ];
 
-/// The values that a command sets, by where a cluster keeps them. Names are never aliases.
+/// The values set by a command, grouped by where a cluster stores them. Aliases are already
+/// resolved.
 #[derive(Default)]
 pub struct Assignments {
-    /// Settings of all nodes.
+    /// Settings that apply to all nodes.
     pub shared: Vec<(&'static str, String)>,
-    /// Settings that describe a machine.
+    /// Machine-specific settings, which apply only to this node.
     pub local: Vec<(&'static str, String)>,
-    /// The value of `requirepass`. A cluster stores it as a rule of the user `default`.
+    /// The new `requirepass`, which a cluster stores as a rule of the `default` user.
     pub password: Option<String>,
 }
 
@@ -35,7 +36,8 @@ fn describes_machine(name: &str) -> bool {
         || OF_MACHINE.contains(&name)
 }
 
-/// Why a setting cannot be cluster-wide, if so. `name` is its own name, not an alias.
+/// Returns the reason why a setting cannot be cluster-wide, or `None` if it can. `name` must not be
+/// an alias.
 fn obstacle(name: &str) -> Option<&'static str> {
     let target = Target::find(name)?;
     if name == "requirepass" {
@@ -51,10 +53,10 @@ fn obstacle(name: &str) -> Option<&'static str> {
     }
 }
 
-/// The name under which the cluster stores a setting.
+/// Returns the canonical name under which the cluster stores a setting.
 ///
 /// # Errors
-/// If the setting is unknown, or cannot be cluster-wide.
+/// Fails if the setting is unknown or cannot be cluster-wide.
 pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
     let name = one_line(given);
     let Some(target) = Target::find(&name) else { return Err(SetError::Unknown(name)) };
@@ -65,30 +67,32 @@ pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
 }
 
 impl Config {
-    /// The values in which nodes should agree, without secrets.
+    /// Returns the names and values of the settings that should match across nodes, excluding
+    /// secrets.
     pub fn shareable(&self) -> impl Iterator<Item = (&'static str, String)> {
         let compared = SETTINGS.iter().filter(|setting| setting.section != Section::Compatibility);
         let names = compared.map(|setting| setting.name).filter(|name| obstacle(name).is_none());
         names.filter(|name| !is_secret(name.as_bytes())).map(|name| (name, self.shown(name)))
     }
 
-    /// The value of a setting, as `CONFIG GET` shows it; empty if the name is unknown.
+    /// Returns a setting's value as `CONFIG GET` reports it, or an empty string if the name is
+    /// unknown.
     pub fn shown(&self, name: &str) -> String {
         Target::find(name).map(|target| target.show(self)).unwrap_or_default()
     }
 
-    /// The settings after a `CONFIG SET`. Nothing changes yet.
+    /// Returns the configuration that `CONFIG SET` would produce, without applying it.
     ///
     /// # Errors
-    /// As `CONFIG SET` would reply.
+    /// Fails with the error that `CONFIG SET` would return.
     pub fn after(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, SetError> {
         amended(self, &resolve(pairs, self)?)
     }
 
-    /// What `CONFIG SET` would change. Nothing changes yet.
+    /// Returns the values that `CONFIG SET` would assign, without applying them.
     ///
     /// # Errors
-    /// If `CONFIG SET` would refuse a name or a value.
+    /// Fails if `CONFIG SET` would reject a name or a value.
     pub fn assignments(&self, pairs: &[(&[u8], &[u8])]) -> Result<Assignments, SetError> {
         let targets = resolve(pairs, self)?;
         let after = amended(self, &targets)?;
@@ -104,7 +108,8 @@ impl Config {
         Ok(assignments)
     }
 
-    /// The names and values that the cluster stores for the arguments of `CONFIG CLUSTER-SET`.
+    /// Converts the arguments of `CONFIG CLUSTER-SET` to the canonical names and values that the
+    /// cluster stores.
     pub fn to_shared(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -115,8 +120,8 @@ impl Config {
 }
 
 impl LiveConfig {
-    /// Changes settings for the cluster: all, or none. `CONFIG REWRITE` saves them only on a
-    /// replicated server, where they are the result of `CONFIG SET`.
+    /// Atomically applies cluster-wide settings on this node. `CONFIG REWRITE` saves them only on a
+    /// replicated server, where they result from a plain `CONFIG SET`.
     pub fn set_shared(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -170,7 +175,8 @@ mod tests {
         }
     }
 
-    /// A node returns to its own value by setting the text that it has shown.
+    /// A node restores its local value by setting the text that it reported earlier, so every value
+    /// must round-trip.
     #[test]
     fn each_shown_value_can_be_set_again() {
         let live = LiveConfig::new(Config::default(), &Sources::default());

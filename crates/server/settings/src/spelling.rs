@@ -1,12 +1,12 @@
-//! Finds the name that a user may have misspelled.
+//! Suggests corrections for misspelled setting names.
 
-/// Maximum number of edits between a name and its misspelling.
+/// Maximum edit distance between a misspelling and a suggested name.
 const MAX_EDITS: usize = 2;
 
-/// The closest name, if it is close enough.
+/// Returns the name that is most similar to `written`, if any is close enough.
 pub fn closest<'a>(written: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let written = written.to_ascii_lowercase().replace('_', "-");
-    // In a short word, two edits can result in any other word.
+    // Allow fewer edits for short names, where two edits could produce almost any other name.
     let most = MAX_EDITS.min(written.chars().count() / 3);
     names
         .map(|name| (strsim::osa_distance(&written, name), name))

@@ -1,6 +1,6 @@
-//! The table of all settings: name, description, default, bounds, unit, and whether the setting can
-//! be changed while the server runs. The doc comments are the descriptions in `--help` and in the
-//! documentation.
+//! The table of all settings, with each one's name, description, default, bounds and unit, and
+//! whether it can be changed at runtime. The doc comments here appear in `--help` and in the
+//! generated documentation.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,68 +22,69 @@ use super::types::{
     SavePoints, Seconds, Secret, Share, ShutdownFlags, Source, Span, Switch, TlsVersion, UserLine,
 };
 
-/// The maximum of many numbers in Redis.
+/// The largest C `int`, which is the upper bound of many Redis settings.
 const MAX_INT: i64 = i32::MAX as i64;
 
 settings! {
     Network {
-        /// Addresses to listen on; an address with a leading `-` is skipped if the machine lacks it
+        /// Addresses to listen on. An address with a leading `-` is skipped if it is not available
+        /// on this machine
         "bind" bind: Vec<BindAddress> = BindAddress::loopback(), Restart;
-        /// Port for connections without TLS; 0 for none
+        /// Port for connections without TLS; 0 disables it
         "port" port: u16 = 6379, [0, 65_535] "", Restart;
-        /// Port for connections with TLS; 0 for none
+        /// Port for TLS connections; 0 disables it
         "tls-port" tls_port: u16 = 0, [0, 65_535] "", Restart;
-        /// Maximum number of connections that wait to be accepted; the operating system may have a
+        /// Maximum number of connections waiting to be accepted. The operating system may impose a
         /// lower limit
         "tcp-backlog" tcp_backlog: u32 = 511, [1, 65_535] "connections", Restart;
-        /// Idle time after which TCP checks whether the client still exists; 0 for never
+        /// Idle time after which TCP keepalive probes check that the client is still there; 0
+        /// disables them
         "tcp-keepalive" tcp_keepalive: Seconds = Seconds(300), [0, 32_767] "seconds", Live;
-        /// Idle time after which a client is disconnected; 0 for never
+        /// Idle time after which a client is disconnected; 0 disables the timeout
         "timeout" timeout: Seconds = Seconds(0), [0, MAX_INT] "seconds", Live;
         /// Maximum number of clients
         "maxclients" maxclients: u32 = 10_000, [1, 1_000_000] "clients", Live;
-        /// Number of threads that serve connections; 0 for a number that suits the machine
+        /// Number of threads that serve connections; 0 chooses a suitable number for the machine
         "io-threads" io_threads: u32 = 0, [0, 128] "threads", Restart;
-        /// Whether to refuse clients from other machines as long as the default user needs no
-        /// password
+        /// Whether to reject clients from other machines while the default user has no password
         "protected-mode" protected_mode: Switch = Switch::Yes, Live;
         /// Path of an additional Unix socket to listen on
         "unixsocket" unixsocket: Option<PathBuf> = None, Restart;
-        /// Permissions of the Unix socket; 0 keeps those that the operating system sets
+        /// Permissions of the Unix socket; 0 keeps the operating system's default
         "unixsocketperm" unixsocketperm: FileMode = FileMode(0), Restart;
     }
     Security {
         /// Password of the default user; empty for none
         "requirepass" requirepass: Secret = Secret::new(""), Live;
-        /// File with the users and their permissions
+        /// File that defines the users and their permissions
         "aclfile" aclfile: Option<PathBuf> = None, Restart;
-        /// Users and their permissions, in the notation of `ACL SETUSER`, if there is no `aclfile`
+        /// Users and their permissions in `ACL SETUSER` syntax, as an alternative to `aclfile`
         "user" user: Vec<UserLine> = Vec::new(), FileOnly;
-        /// Certificate of the server, followed by intermediate certificates, in PEM
+        /// PEM file with the server's certificate, followed by any intermediate certificates
         "tls-cert-file" tls_cert_file: Option<PathBuf> = None, Live;
-        /// Private key of the certificate, in PEM, without a password
+        /// PEM file with the unencrypted private key for `tls-cert-file`
         "tls-key-file" tls_key_file: Option<PathBuf> = None, Live;
-        /// Certificate authorities that may sign the certificates of clients, in PEM
+        /// PEM file with the certificate authorities that are trusted to sign client certificates
         "tls-ca-cert-file" tls_ca_cert_file: Option<PathBuf> = None, Live;
         /// Whether clients must present a certificate when they connect with TLS
         "tls-auth-clients" tls_auth_clients: ClientCertificates = ClientCertificates::Yes, Live;
-        /// Accepted versions of TLS
+        /// TLS versions that the server accepts
         "tls-protocols" tls_protocols: Vec<TlsVersion> =
             vec![TlsVersion::V12, TlsVersion::V13], Live;
-        /// Time in which a client must log in, if it needs a password; 0s for no limit
+        /// Time within which a client must authenticate if a password is required; 0s for no limit
         "auth-timeout" auth_timeout: Span =
             Span(std::time::Duration::from_secs(60)), [0, 86_400_000] "", Live;
-        /// Channels that new users may use: allchannels, resetchannels (none)
+        /// Pub/Sub channels that new users may access: allchannels (all) or resetchannels (none)
         "acl-pubsub-default" acl_pubsub_default: ChannelsOfNewUsers =
             ChannelsOfNewUsers::None, Live;
         /// Maximum number of entries in `ACL LOG`
         "acllog-max-len" acllog_max_len: u32 = 128, [0, 1_000_000] "entries", Live;
     }
     Limits {
-        /// Maximum length of an argument
+        /// Maximum length of a single command argument
         "proto-max-bulk-len" proto_max_bulk_len: Bytes =
             Bytes(512 << 20), [1 << 20, 2 << 30] "", Live;
-        /// Maximum memory for the incomplete and queued requests of a client
+        /// Maximum memory for a client's incomplete and queued requests
         "client-query-buffer-limit" client_query_buffer_limit: Bytes =
             Bytes(1 << 30), [1 << 20, 2 << 30] "", Live;
         /// Maximum number of arguments of a command, including its name
@@ -91,241 +92,267 @@ settings! {
         /// Maximum length of an inline command
         "max-inline-length" max_inline_length: Bytes =
             Bytes(64 << 10), [1 << 10, 64 << 20] "", Live;
-        /// Size of unsent replies at which a client is disconnected: HARD at once, SOFT after
-        /// SECONDS; 0 for no limit; pubsub is for subscribers and `MONITOR`
+        /// Limits on a client's unsent replies. The client is disconnected immediately at HARD, or
+        /// after SECONDS at SOFT; 0 means no limit. The pubsub class applies to subscribers and
+        /// `MONITOR`
         "client-output-buffer-limit" client_output_buffer_limit: OutputLimits =
             OutputLimits::DEFAULT, Live;
-        /// Maximum memory for the buffers of all clients; above it, the clients with the largest
-        /// buffers are disconnected; 0 for a quarter of the memory that the process can use, or less
-        /// while files fill it; 5% for a part of `maxmemory`
+        /// Maximum memory for all client buffers, above which the clients with the largest buffers
+        /// are disconnected. A percentage such as 5% is relative to `maxmemory`. 0 means a quarter
+        /// of the memory available to the process, or less while in-memory files occupy it
         "maxmemory-clients" maxmemory_clients: Share = Share::Size(Bytes(0)), [0, i64::MAX] "", Live;
         /// Maximum number of commands between `MULTI` and `EXEC`
         "max-multi-commands" max_multi_commands: u32 = 1 << 20, [1, MAX_INT] "commands", Live;
-        /// Maximum number of keys that the server remembers for client-side caching; 0 for no limit
+        /// Maximum number of keys that the server tracks for client-side caching; 0 for no limit
         "tracking-table-max-keys" tracking_table_max_keys: u32 =
             1_000_000, [0, MAX_INT] "keys", Live;
-        /// CPU time after which a script counts as too long: others that need its keys get `-BUSY`
+        /// CPU time after which a script is considered busy, so that other clients that need its
+        /// keys get `-BUSY`
         "busy-reply-threshold" busy_reply_threshold: Milliseconds =
             Milliseconds(5000), [0, i64::MAX] "milliseconds", Live;
-        /// Maximum memory of the scripts of a thread
+        /// Maximum memory that scripts may use on each thread
         "script-memory-limit" script_memory_limit: Bytes = Bytes(256 << 20), [8 << 20, 64 << 30] "", Live;
-        /// Maximum memory of all search indexes; above it, a large index fails; 0 for half of the
-        /// memory that the process can use
+        /// Maximum memory for all search indexes, above which a large index fails; 0 means half of
+        /// the memory available to the process
         "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Memory of the recent changes of a search index, above which they are written to its files
+        /// Memory that a search index may use for recent changes before flushing them to its files
         "search-buffer-size" search_buffer_size: Bytes = Bytes(8 << 20), [1 << 10, 64 << 20] "", Live;
-        /// Duration after which a search fails if it has no `TIMEOUT`, or if others wait for it; 0 for no limit
+        /// Time limit for a search that specifies no `TIMEOUT`, or that others are waiting for; 0
+        /// for no limit
         "search-timeout" search_timeout: Milliseconds =
             Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;
-        /// Whether this node builds search indexes; without them, searches fail, and definitions can still
-        /// be changed
+        /// Whether this node builds search indexes. If not, searches fail, but index definitions
+        /// can still be changed
         "search-indexing" search_indexing: Switch = Switch::Yes, Restart;
-        /// Syntax of a search without `DIALECT`
+        /// Query dialect for searches that do not specify `DIALECT`
         "search-default-dialect" search_default_dialect: u32 = 1, [1, 4] "", Live;
-        /// Reply to a search after its timeout: fail (an error), return (no results, with a warning in RESP3)
+        /// What a search does when it times out: fail (returns an error) or return (returns no
+        /// results, with a warning in RESP3)
         "search-on-timeout" search_on_timeout: OnTimeout = OnTimeout::Fail, Live;
-        /// Minimum length of a word or tag with `*` in a query; a shorter one matches nothing
+        /// Minimum length of a term or tag used with `*` in a query; shorter ones match nothing
         "search-min-prefix" search_min_prefix: usize = 2, [1, i64::MAX] "bytes", Live;
-        /// Maximum number of words or tags that a pattern matches in each field; further ones are left out
+        /// Maximum number of terms or tags that a pattern expands to in each field; further matches
+        /// are ignored
         "search-max-prefix-expansions" search_max_prefix_expansions: usize =
             MAX_INT as usize, [1, i64::MAX] "", Live;
-        /// Maximum number of results that `LIMIT` can reach in `FT.SEARCH`; -1 for no limit
+        /// Maximum number of results that `LIMIT` can page through in `FT.SEARCH`; -1 for no limit
         "search-max-search-results" search_max_search_results: i64 = 1_000_000, [-1, i64::MAX] "", Live;
         /// Maximum number of rows that `FT.AGGREGATE` returns; -1 for no limit
         "search-max-aggregate-results" search_max_aggregate_results: i64 = -1, [-1, i64::MAX] "", Live;
-        /// Maximum duration for which the cursor of an aggregation may be idle
+        /// Maximum time that an aggregation cursor may stay idle
         "search-cursor-max-idle" search_cursor_max_idle: Milliseconds =
             Milliseconds(300_000), [1, i64::MAX] "milliseconds", Live;
     }
     Store {
-        /// Directory of the store
+        /// Directory in which the data is stored
         "dir" dir: PathBuf = PathBuf::from("."), Restart;
-        /// What an acknowledged write survives: always (power cut), interval:TIME (process death; a
-        /// power cut loses at most TIME), os (process death)
+        /// Which failures an acknowledged write survives: always (power loss), interval:TIME (a
+        /// process crash; power loss loses at most the last TIME of writes) or os (a process crash)
         "durability" durability: Durability = Durability::Always, Live;
-        /// Size of a log file; up to the same size is reserved on the disk for compaction
+        /// Size of each log segment file. Up to the same amount of disk space is reserved for
+        /// compaction
         "segment-size" segment_size: Bytes =
             Bytes(64 << 20), [MIN_SEGMENT_SIZE as i64, MAX_SEGMENT_SIZE as i64] "", Restart;
-        /// Part of the log that may be garbage before compaction starts on a busy server
+        /// Percentage of the log that may be garbage before compaction starts on a busy server
         "compaction-trigger" compaction_trigger: u8 = 25, [5, 90] "percent", Restart;
-        /// Maximum rate at which compaction reads and writes, in total
+        /// Maximum combined read and write throughput of compaction
         "compaction-budget" compaction_budget: Bytes =
             Bytes(128 << 20), [64 << 10, i64::MAX] "a second", Restart;
-        /// When compaction compresses values: auto (while the log is larger than the memory budget), always,
-        /// never; earlier releases cannot open a store that had compressed values
+        /// When compaction compresses values: auto (while the log is larger than the memory
+        /// budget), always or never. Earlier releases cannot open a store that has ever contained
+        /// compressed values
         "compression" compression: Compression = Compression::Auto, Restart;
-        /// Amount of written data after which a checkpoint of the index is saved; smaller values
-        /// speed up the next start; 128mb in a cluster, where other nodes serve meanwhile
+        /// Amount of data written between checkpoints of the index; smaller values speed up the
+        /// next startup. The default is 128mb in a cluster, where other nodes keep serving during a
+        /// restart
         "checkpoint-interval" checkpoint_interval: Bytes =
             Bytes(32 << 20), [4 << 10, i64::MAX] "", Restart;
-        /// Memory for the old versions of keys that change during a save or a backup; above it, a save
-        /// fails, and a backup reads a copy of the store; 0 for a quarter of the memory
+        /// Memory for the old versions of keys that change during a save or backup. If it is
+        /// exceeded, a save fails and a backup reads from a copy of the store instead; 0 means a
+        /// quarter of the memory
         "snapshot-memory" snapshot_memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
-        /// Memory for caching records, in the page cache and in the server; if the log is larger, hot
-        /// records are cached singly; 0 for what is left of the container's or the machine's memory
+        /// Memory for caching records, both in the page cache and in the server. If the log is
+        /// larger than this, hot records are cached individually; 0 uses the remaining memory of
+        /// the container or machine
         "memory-budget" memory_budget: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Memory for the index, which has an entry for each key and each record of a large
-        /// collection; above it, a cache evicts keys, and other servers refuse commands that store
-        /// something; 0 for what the container or the machine can spare
+        /// Memory for the index, which has one entry per key and per record of a large collection.
+        /// Above it, a server used as a cache evicts keys, and others reject commands that add
+        /// data; 0 uses what the container or machine can spare
         "index-memory" index_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Maximum length of a key
         "max-key-length" max_key_length: Bytes =
             Bytes(MAX_KEY_LENGTH as u64),
             [1, MAX_KEY_LENGTH as i64] "", Restart;
-        /// Maximum length of a value; in a cluster at most 64 MiB
+        /// Maximum length of a value; a cluster allows at most 64 MiB
         "max-value-length" max_value_length: Bytes =
             Bytes(MAX_VALUE_LENGTH as u64), [0, MAX_VALUE_LENGTH as i64] "", Restart;
-        /// Maximum size of all current keys and values of this server; above it, keys are evicted by
-        /// `maxmemory-policy`; 0 for no limit
+        /// Maximum total size of the live keys and values on this server, above which keys are
+        /// evicted according to `maxmemory-policy`; 0 for no limit
         "maxmemory" maxmemory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Which keys are evicted above `maxmemory`: of all keys (allkeys) or only of those that expire
-        /// (volatile), those that were not used for long (lru), that are rarely used (lfu), that expire
-        /// soon (ttl), or any (random); noeviction refuses commands that store something with `-OOM`
+        /// Which keys to evict above `maxmemory`. The candidates are all keys (allkeys) or those
+        /// with an expiry (volatile), chosen by least recent use (lru), least frequent use (lfu),
+        /// nearest expiry (ttl) or at random (random). noeviction instead rejects commands that add
+        /// data with `-OOM`
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
-        /// How long `CHANGES` can read a change; 0s records no changes. Give all nodes the same time
+        /// How long changes stay readable with `CHANGES`; 0s disables the change stream. Use the
+        /// same value on all nodes
         "changes-keep" changes_keep: Span = Span(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
         /// Where backups are written: s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY; see
-        /// docs/backups.md. Without `changes-keep`, changes are then kept for an hour
+        /// docs/backups.md. If `changes-keep` is not set, this also retains changes for an hour
         "backup-to" backup_to: Secret = Secret::new(""), Restart;
-        /// Time between two full backups
+        /// Interval between full backups
         "backup-every" backup_every: Span = Span(std::time::Duration::from_secs(86_400)), [1_000, 31_536_000_000] "", Restart;
-        /// Maximum age of a write that is not in the backup yet
+        /// Maximum delay before a write is included in the backup
         "backup-lag" backup_lag: Span = Span(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
         /// How far back a restore can go; older backups are removed
         "backup-keep" backup_keep: Span = Span(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
-        /// What replicas get: auto refuses a replica that may lose deadlines of hash fields or idempotent
-        /// producers; redis-7.4 sends the deadlines to all, redis-8.6 both; redis-7 drops both;
-        /// redis-6 also drops functions and some counters of streams
+        /// Data format sent to replicas. auto rejects a replica that might lose hash field expiries
+        /// or idempotent producers; redis-7.4 sends the expiries to every replica, and redis-8.6
+        /// sends both; redis-7 drops both, and redis-6 also drops functions and some stream
+        /// counters
         "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Auto, Live;
-        /// Whether each Redis that follows this server has the modules for its values, such as Bloom
-        /// filters; if not, it is refused while there are such values
+        /// Whether every Redis replica of this server has the modules needed for its data, such as
+        /// Bloom filters. If not, replicas are rejected while such values exist
         "replicas-have-modules" replicas_have_modules: Switch = Switch::No, Live;
-        /// Who can load the RDB file: auto is the oldest Redis that keeps all data, or Valkey 9 if that
-        /// wrote the last file; redis-7 drops deadlines of hash fields; valkey-9 also applies to `DUMP`
+        /// Format of the RDB file. auto targets the oldest Redis that preserves all data, or Valkey
+        /// 9 if it wrote the previous file; redis-7 drops hash field expiries; valkey-9 also
+        /// applies to `DUMP`
         "rdb-format" rdb_format: RdbFormat = RdbFormat::Auto, Live;
-        /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
+        /// Whether to skip data that cannot be read or stored when loading from Redis, instead of
         /// stopping the server
         "skip-unreadable" skip_unreadable: Switch = Switch::No, Live;
-        /// Whether a store is kept when files of Redis replace it, and the files of a Redis when a save
-        /// replaces them; with no, they are removed, as in Redis
+        /// Whether to keep the old store when Redis files replace it, and the old Redis files when
+        /// a save replaces them. If no, they are deleted, as in Redis
         "keep-replaced-data" keep_replaced_data: Switch = Switch::Yes, Live;
-        /// Number of databases that clients can select; in a cluster at most 16
+        /// Number of databases that clients can select; a cluster allows at most 16
         "databases" databases: u16 = 16, [1, 16384] "", Restart;
     }
     Cluster {
         /// Whether the server is a node of a cluster
         "cluster" cluster: Switch = Switch::No, Restart;
-        /// Whether the server is a node of a replicated server: nodes that behave as one Redis, without
-        /// slots; implies `cluster`
+        /// Whether this node is part of a replicated server, a group of nodes that behaves as a
+        /// single Redis without slots; implies `cluster`
         "replicated" replicated: Switch = Switch::No, Restart;
-        /// Whether this node applies cluster-wide settings, and hides the users that the cluster does
-        /// not know; switch it off to end a lockout
+        /// Whether this node applies cluster-wide settings and hides users that the cluster does
+        /// not know. Disable it to recover from a lockout
         "cluster-wide-settings" cluster_wide_settings: Switch = Switch::Yes, Restart;
         /// Address at which other nodes reach this node, and from which it connects to them;
-        /// `--peer-addr` is the same
+        /// `--peer-addr` is an alias
         "peer-address" peer_address: Option<SocketAddr> = None, Restart;
-        /// Peer addresses of all nodes, this one among them: the node joins their cluster, or waits
-        /// for `aryavarth cluster init`. One member is enough to join a cluster that exists
+        /// Peer addresses of all nodes, including this one. The node joins their cluster, or waits
+        /// for `aryavarth cluster init`. To join an existing cluster, one member's address is
+        /// enough
         "join" join: Vec<Address> = Vec::new(), Restart;
-        /// Address at which clients reach this node, if it is not the first of `bind` with `port`
+        /// Address at which clients reach this node, if it differs from the first `bind` address
+        /// and `port`
         "announce-address" announce_address: Option<Address> = None, Restart;
-        /// Failure domain of this node, such as a rack; replicas are spread over zones
+        /// Failure domain of this node, such as a rack. Replicas are spread across zones
         "zone" zone: Option<Zone> = None, Restart;
-        /// Zone whose nodes lead all shards while they can; set it for all nodes
+        /// Zone whose nodes lead all shards whenever possible. Set it on all nodes
         "leader-zone" leader_zone: Option<Zone> = None, Live;
-        /// Size of the live records of a shard above which it is split; 0 for never
+        /// Amount of live data above which a shard is split; 0 disables splitting by size
         "shard-split-size" shard_split_size: Bytes = Bytes(8 << 30), [0, i64::MAX] "", Live;
-        /// Commands per second above which a shard is split, if they last for `balance-period`; 0
-        /// for never
+        /// Commands per second above which a shard is split, if sustained for `balance-period`; 0
+        /// disables splitting by load
         "shard-split-load" shard_split_load: u32 = 50_000, [0, 1_000_000_000] "commands", Live;
-        /// Time for which a load or an uneven spread of data must last before the cluster reacts
+        /// How long high load or uneven data distribution must persist before the cluster reacts
         "balance-period" balance_period: Span =
             Span(std::time::Duration::from_secs(60)), [1000, 86_400_000] "", Live;
-        /// File with the secret that all nodes of the cluster share; required if clients are restricted
+        /// File containing the secret shared by all nodes of the cluster; required if client access
+        /// is restricted
         "cluster-secret-file" cluster_secret_file: Option<PathBuf> = None, Restart;
-        /// Certificate that this node presents to other nodes, in PEM; without one, only the secret
-        /// authenticates nodes
+        /// PEM file with the certificate that this node presents to other nodes. Without it, nodes
+        /// are authenticated only by the cluster secret
         "peer-tls-cert-file" peer_tls_cert_file: Option<PathBuf> = None, Live;
-        /// Private key of that certificate, in PEM, without a password
+        /// PEM file with the unencrypted private key for `peer-tls-cert-file`
         "peer-tls-key-file" peer_tls_key_file: Option<PathBuf> = None, Live;
-        /// Certificate authorities that may sign the certificates of other nodes, in PEM
+        /// PEM file with the certificate authorities that are trusted to sign the certificates of
+        /// other nodes
         "peer-tls-ca-cert-file" peer_tls_ca_cert_file: Option<PathBuf> = None, Live;
-        /// How to handle commands for shards that other nodes lead: redirect (clients must support
-        /// Redis Cluster), forward (for clients without cluster support)
+        /// How to handle commands for shards led by other nodes: redirect (clients must support
+        /// Redis Cluster) or forward (for clients without cluster support)
         "routing" routing: Routing = Routing::Redirect, Live;
-        /// A further port, for clients without cluster support: it forwards whatever `routing` says,
-        /// and every node of a replicated server reports `master` there. It has TLS if `tls-port` is set; 0 for none
+        /// Additional port for clients without cluster support; 0 disables it. Commands on it are
+        /// forwarded regardless of `routing`, and every node of a replicated server reports itself
+        /// as `master`. It uses TLS if `tls-port` is set
         "forward-port" forward_port: u16 = 0, [0, 65_535] "", Restart;
-        /// How a leader makes sure that it still leads before it answers a read: lease (relies on
-        /// clocks that run at about the same rate), read-index (asks a majority)
+        /// How a leader confirms its leadership before answering a read: lease (assumes that clocks
+        /// run at about the same rate) or read-index (asks a quorum)
         "reads" reads: Reads = Reads::Lease, Live;
-        /// Which node of a replicated server answers reads that reach a follower: leader, local (the
-        /// follower, until the client writes; its data may be as old as `replica-max-staleness`)
+        /// Which node of a replicated server answers reads sent to a follower: leader, or local
+        /// (the follower itself until the client writes, with data up to `replica-max-staleness`
+        /// old)
         "replica-reads" replica_reads: ReplicaReads = ReplicaReads::Leader, Live;
         /// Maximum age of data that a follower returns after `READONLY`, unless the client sets
         /// another limit
         "replica-max-staleness" replica_max_staleness: Span =
             Span(std::time::Duration::from_secs(1)), [0, 86_400_000] "", Live;
-        /// Scales all timeouts between nodes; use at least twice the longest round trip. A failed leader
-        /// is replaced after one to two times this
+        /// Base for all timeouts between nodes; use at least twice the longest round-trip time.
+        /// Failover of a leader takes one to two times this value
         "cluster-timeout" cluster_timeout: Span =
             Span(std::time::Duration::from_secs(1)), [500, 10_000] "", Restart;
-        /// Time without a heartbeat after which a node counts as lost and its replicas are rebuilt
-        /// on other nodes; 0s for never
+        /// Time without a heartbeat after which a node is considered lost and its replicas are
+        /// rebuilt on other nodes; 0s for never
         "node-lost-after" node_lost_after: Span =
             Span(std::time::Duration::from_secs(600)), [0, 86_400_000] "", Live;
-        /// Time after which the cluster finalizes an upgrade and cannot go back, counted from the
-        /// last restart of any node; 0s for never
+        /// Time since the last restart of any node after which the cluster finalizes an upgrade,
+        /// which can then no longer be rolled back; 0s for never
         "finalize-after" finalize_after: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
-        /// Most entries that a Raft log keeps for a follower, while a snapshot would be larger
+        /// Maximum number of entries that a Raft log retains for a lagging follower, as long as a
+        /// snapshot would be larger
         "raft-log-keep" raft_log_keep: u32 = 100_000_000, [0, 100_000_000] "entries", Live;
-        /// Time in which a node checks all records, and compares replicas; 0s for never
+        /// Period within which a node verifies all its records and compares replicas; 0s disables
+        /// scrubbing
         "scrub-period" scrub_period: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
-        /// What a node does if it cannot repair a corrupt store in place: replace (it becomes a new
-        /// node, which copies the data from other nodes), stop
+        /// What a node does if it cannot repair a corrupt store in place: replace (rejoin as a new
+        /// node and copy the data from the others) or stop
         "on-damage" on_damage: OnCorruption = OnCorruption::Replace, Live;
-        /// Port at which a node of a replicated server answers as a Redis Sentinel, usually 26379; 0
-        /// for none
+        /// Port on which a node of a replicated server acts as a Redis Sentinel, usually 26379; 0
+        /// disables it
         "sentinel-port" sentinel_port: u16 = 0, [0, 65_535] "", Restart;
-        /// Names under which clients ask the Sentinel port for the leader
+        /// Master names that clients use to look up the leader on the Sentinel port
         "sentinel-name" sentinel_name: Vec<MasterName> = MasterName::usual(), Restart;
-        /// Password of the Sentinel port; if empty, the port answers all clients, and accepts any
+        /// Password for the Sentinel port. If empty, the port serves all clients and accepts any
         /// password
         "sentinel-password" sentinel_password: Secret = Secret::new(""), Live;
-        /// Address at which clients reach the Sentinel port, if it is not the host of
-        /// `announce-address` with `sentinel-port`
+        /// Address at which clients reach the Sentinel port, if it differs from the
+        /// `announce-address` host and `sentinel-port`
         "sentinel-announce-address" sentinel_announce_address: Option<Address> = None, Restart;
-        /// Maximum number of connections to the Sentinel port; a further one replaces an idle one
+        /// Maximum number of connections to the Sentinel port. At the limit, a new connection
+        /// replaces an idle one
         "sentinel-maxclients" sentinel_maxclients: u32 = 4096, [1, 100_000] "clients", Restart;
     }
     Observation {
-        /// Address of the admin endpoint with health, metrics and status; empty for none
+        /// Address of the admin endpoint, which serves health, metrics and status; empty disables
+        /// it
         "admin-address" admin_address: Option<SocketAddr> =
             Some(SocketAddr::from(([127, 0, 0, 1], 9121))), Restart;
-        /// Public host names under which the admin endpoint can be reached; addresses and local
+        /// Public host names by which the admin endpoint may be reached. IP addresses and local
         /// names always work
         "admin-hosts" admin_hosts: Vec<HostName> = Vec::new(), Live;
-        /// Who can open the console: all who reach the admin endpoint, local (browsers on this
-        /// machine, or behind a forwarded port), none
+        /// Who can open the web console: all (anyone who can reach the admin endpoint), local
+        /// (browsers on this machine or using a forwarded port) or none
         "admin-console" admin_console: ConsoleReach = ConsoleReach::All, Restart;
-        /// Changes of keys that clients can subscribe to, as letters of Redis: K or E, and classes
+        /// Keyspace notifications to publish, using the Redis letters: K or E, plus event classes
         /// such as A for all
         "notify-keyspace-events" notify_keyspace_events: KeyEvents = KeyEvents::NONE, Live;
-        /// Lowest level of messages that are logged
+        /// Minimum severity of the messages that are logged
         "log-level" log_level: LogLevel = LogLevel::Info, Live;
-        /// File for the log; empty for standard error. It is opened for each message, so that it can be
-        /// renamed at any time
+        /// Log file, or empty for standard error. It is reopened for each message, so it can be
+        /// rotated at any time
         "logfile" logfile: Option<PathBuf> = None, Restart;
         /// Format of the log: text, or one JSON object per line
         "log-format" log_format: LogFormat = LogFormat::Text, Restart;
-        /// Duration from which a command is recorded in `SLOWLOG`; -1 for never
+        /// Minimum execution time for a command to be recorded in `SLOWLOG`; -1 disables the slow
+        /// log
         "slowlog-log-slower-than" slowlog_log_slower_than: Microseconds =
             Microseconds(10_000), [-1, i64::MAX] "microseconds", Live;
         /// Maximum number of entries in `SLOWLOG`
         "slowlog-max-len" slowlog_max_len: u32 = 128, [0, 1_000_000] "entries", Live;
-        /// Duration from which an event is recorded for `LATENCY`; 0 for never
+        /// Minimum duration for an event to be recorded for `LATENCY`; 0 disables latency
+        /// monitoring
         "latency-monitor-threshold" latency_monitor_threshold: Milliseconds =
             Milliseconds(0), [0, i64::MAX] "milliseconds", Live;
         /// Whether `LATENCY HISTOGRAM` and `INFO latencystats` show how long commands take
@@ -335,116 +362,133 @@ settings! {
             Percentiles(vec![50.0, 99.0, 99.9]), Live;
     }
     Replication {
-        /// Host and port of a Redis that this server follows, until its clients move here
+        /// Host and port of a Redis primary to replicate from until its clients have moved to this
+        /// server
         "replicaof" replicaof: Option<Source> = None, Restart;
-        /// User that logs in at the followed Redis; empty for its default user
+        /// Username for authenticating to the Redis primary; empty for its default user
         "masteruser" masteruser: String = String::new(), Live;
-        /// Password of that user
+        /// Password for authenticating to the Redis primary
         "masterauth" masterauth: Secret = Secret::new(""), Live;
-        /// Whether the connection to the followed Redis uses TLS
+        /// Whether the connection to the Redis primary uses TLS
         "tls-replication" tls_replication: Switch = Switch::No, Live;
-        /// Certificate for that connection, in PEM; empty for `tls-cert-file`
+        /// PEM file with the certificate presented to the Redis primary; if empty, `tls-cert-file`
+        /// is used
         "tls-client-cert-file" tls_client_cert_file: Option<PathBuf> = None, Live;
-        /// Private key of that certificate, in PEM, without a password
+        /// PEM file with the unencrypted private key for `tls-client-cert-file`
         "tls-client-key-file" tls_client_key_file: Option<PathBuf> = None, Live;
-        /// Host under which the followed Redis lists this server; empty for that of the connection
+        /// Host that this replica announces to its primary; if empty, the connection's address is
+        /// used
         "replica-announce-ip" replica_announce_ip: String = String::new(), Live;
-        /// Port under which it lists this server; 0 for `port`, or else `tls-port`
+        /// Port that this replica announces to its primary; 0 uses `port`, or `tls-port` if that is
+        /// disabled
         "replica-announce-port" replica_announce_port: u16 = 0, [0, 65_535] "", Live;
-        /// Whether a replica answers while its link is down or a snapshot arrives; if not, clients get
-        /// `-MASTERDOWN`, also from the nodes of a sharded cluster that do not have the link
+        /// Whether a replica serves requests while its link to the primary is down or it is
+        /// receiving a snapshot. If not, clients get `-MASTERDOWN`, even from nodes of a sharded
+        /// cluster that do not hold the link
         "replica-serve-stale-data" replica_serve_stale_data: Switch = Switch::Yes, Live;
-        /// Silence after which the server stops waiting for a followed Redis, a replica, or the
-        /// client of a restore
+        /// Inactivity timeout for connections to a Redis primary, a replica or a client that is
+        /// running a restore
         "repl-timeout" repl_timeout: Seconds = Seconds(60), [1, MAX_INT] "seconds", Live;
-        /// With `swapdb`, a replica keeps its old data even if a snapshot only fits on the disk without it
+        /// With `swapdb`, a replica keeps its old data during a full sync, even if the snapshot
+        /// would only fit on disk without it
         "repl-diskless-load" repl_diskless_load: DisklessLoad = DisklessLoad::Disabled, Live;
-        /// Time between two heartbeats to the replicas that follow this server with `PSYNC`
+        /// Interval between heartbeats to replicas that follow this server with `PSYNC`
         "repl-ping-replica-period" repl_ping_replica_period: Seconds =
             Seconds(10), [1, MAX_INT] "seconds", Live;
-        /// Size of the recent changes from which such a replica can resume without a full copy
+        /// Size of the backlog of recent changes from which a `PSYNC` replica can resume without a
+        /// full sync
         "repl-backlog-size" repl_backlog_size: Bytes = Bytes(1 << 20), [1, i64::MAX] "", Live;
-        /// How long these changes are collected after the last replica has left; 0 for no limit
+        /// How long the replication backlog is maintained after the last replica disconnects; 0 for
+        /// no limit
         "repl-backlog-ttl" repl_backlog_ttl: Seconds = Seconds(3600), [0, i64::MAX] "seconds", Live;
-        /// Number of such replicas below which writes get `-NOREPLICAS`; no effect in a sharded cluster
+        /// Minimum number of `PSYNC` replicas, below which writes fail with `-NOREPLICAS`; ignored
+        /// in a sharded cluster
         "min-replicas-to-write" min_replicas_to_write: u32 = 0, [0, MAX_INT] "replicas", Live;
-        /// Silence after which a replica no longer counts for that number; 0 switches the check off
+        /// How long a replica may be silent and still count towards `min-replicas-to-write`; 0
+        /// disables the check
         "min-replicas-max-lag" min_replicas_max_lag: Seconds = Seconds(10), [0, MAX_INT] "seconds", Live;
-        /// How long a single server that stops pauses writes and waits for such replicas; 0 for not at all
+        /// How long a standalone server pauses writes at shutdown to let `PSYNC` replicas catch up;
+        /// 0 disables the wait
         "shutdown-timeout" shutdown_timeout: Seconds = Seconds(10), [0, MAX_INT] "seconds", Live;
-        /// Options of `SHUTDOWN` that apply to the signal SIGTERM
+        /// `SHUTDOWN` options to apply when the server receives SIGTERM
         "shutdown-on-sigterm" shutdown_on_sigterm: ShutdownFlags = ShutdownFlags::default(), Live;
-        /// The same for SIGINT
+        /// `SHUTDOWN` options to apply when the server receives SIGINT
         "shutdown-on-sigint" shutdown_on_sigint: ShutdownFlags = ShutdownFlags::default(), Live;
-        /// When a single or replicated server writes its RDB file; if this is not set and the file
-        /// exists, 3600 1 300 100 60 10000
+        /// Save points at which a standalone or replicated server writes its RDB file. If this is
+        /// unset and the file exists, 3600 1 300 100 60 10000 is used
         "save" save: SavePoints = SavePoints::default(), Live;
         /// Name of the RDB file in `dir`
         "dbfilename" dbfilename: RdbName = RdbName("dump.rdb".to_owned()), Live;
     }
     Compatibility {
-        /// Whether the program `redis-server` continues in the background
+        /// Whether to run in the background when started as `redis-server`
         "daemonize" daemonize: Switch = Switch::No, Restart;
-        /// File to which the program `redis-server` writes its process id
+        /// File to write the process id to when started as `redis-server`
         "pidfile" pidfile: Option<PathBuf> = None, Restart;
-        /// Port of the program `redis-server` for other nodes; 0 for 10000 above that for clients
+        /// Port for connections from other nodes when started as `redis-server`; 0 uses the client
+        /// port plus 10000
         "cluster-port" cluster_port: u16 = 0, [0, 65_535] "", Restart;
-        /// Which clients may send `DEBUG`, which cannot crash this server
+        /// Which clients may run `DEBUG`. The command cannot crash this server
         "enable-debug-command" enable_debug_command: EnabledFor = EnabledFor::All, Restart;
-        /// Which clients may change `dbfilename`; yes also lets other machines send `BGSAVE TO` with a
-        /// path outside `dir`
+        /// Which clients may change `dbfilename`; yes also lets remote clients run `BGSAVE TO` with
+        /// a path outside `dir`
         "enable-protected-configs" enable_protected_configs: EnabledFor = EnabledFor::None, Restart;
-        /// Whether the Redis that uses `dir` before or after this server has append-only files. The
-        /// store logs each write regardless, unless this is no and `save` is set to "": then nothing is kept
+        /// Whether a Redis that uses `dir` before or after this server keeps append-only files.
+        /// This server logs every write either way, except that nothing is persisted if this is no
+        /// and `save` is set to ""
         "appendonly" appendonly: Switch = Switch::Yes, Live;
-        /// Folder in `dir` with these files
+        /// Subdirectory of `dir` that contains the append-only files
         "appenddirname" appenddirname: AofFolder = AofFolder("appendonlydir".to_owned()), Restart;
-        /// Common beginning of their names
+        /// File name prefix of the append-only files
         "appendfilename" appendfilename: AofName = AofName("appendonly.aof".to_owned()), Restart;
-        /// Whether a load accepts an append-only file whose last command is truncated
+        /// Whether to load an append-only file whose last command is truncated
         "aof-load-truncated" aof_load_truncated: Switch = Switch::Yes, Live;
-        /// A failed save never stops writes. A full disk does, unless the server keeps nothing, so
-        /// `CONFIG SET` refuses no while the disk is full
+        /// Accepted for compatibility; a failed save never stops writes. A full disk does stop them
+        /// unless persistence is disabled, so `CONFIG SET` rejects the value no while the disk is
+        /// full
         "stop-writes-on-bgsave-error" stop_writes_on_bgsave_error: Switch = Switch::Yes, Live;
-        /// Group that owns the Unix socket: a name in `/etc/group`, or a number; empty for that of the process
+        /// Group that owns the Unix socket, as a name in `/etc/group` or a numeric id; if empty,
+        /// the process's group is used
         "unixsocketgroup" unixsocketgroup: String = String::new(), Restart;
-        /// Zone that `INFO` and `HELLO` show, for clients that prefer a near server
+        /// Zone reported by `INFO` and `HELLO`, for clients that prefer a nearby server
         "availability-zone" availability_zone: String = String::new(), Live;
-        /// Maximum number of words that `SLOWLOG` keeps of a command
+        /// Maximum number of arguments that `SLOWLOG` records for each command
         "slowlog-entry-max-argc" slowlog_entry_max_argc: usize = 32, [2, MAX_INT] "words", Live;
-        /// Maximum length that it keeps of each word
+        /// Maximum length that `SLOWLOG` records of each argument
         "slowlog-entry-max-string-len" slowlog_entry_max_string_len: Bytes = Bytes(128), [1, i64::MAX] "", Live;
-        /// Size above which a HyperLogLog gets its dense form
+        /// Size above which a HyperLogLog is converted to the dense encoding
         "hll-sparse-max-bytes" hll_sparse_max_bytes: Bytes = Bytes(3000), [0, i64::MAX] "", Live;
-        /// Maximum number of entries in a block of a stream; trimming with `~` removes whole blocks
+        /// Maximum number of entries in a stream block. Trimming with `~` removes only whole blocks
         "stream-node-max-entries" stream_node_max_entries: usize = 100, [1, 100] "entries", Live;
-        /// Size at which such a block is full
+        /// Size at which a stream block is considered full
         "stream-node-max-bytes" stream_node_max_bytes: Bytes = Bytes(4096), [1, 4096] "", Live;
-        /// How long a stream remembers the messages of idempotent producers, unless `XCFGSET` says otherwise;
-        /// a stream keeps the value that its first message has found
+        /// How long a stream remembers messages from idempotent producers, unless overridden with
+        /// `XCFGSET`. Each stream keeps the value that was in effect at its first message
         "stream-idmp-duration" stream_idmp_duration: u32 = 100, [1, 86_400] "seconds", Live;
-        /// Number of messages of each producer that it remembers
+        /// Number of messages that a stream remembers for each idempotent producer
         "stream-idmp-maxsize" stream_idmp_maxsize: u32 = 100, [1, 10_000] "messages", Live;
-        /// Rank that this server reports to the Sentinels of a followed Redis, if they may promote it
+        /// Failover priority that this replica reports to its primary's Sentinels, if they are
+        /// allowed to promote it
         "replica-priority" replica_priority: u32 = 100, [0, MAX_INT] "", Live;
-        /// Whether these Sentinels should name this server to their clients
+        /// Whether the primary's Sentinels should list this replica to their clients
         "replica-announced" replica_announced: Switch = Switch::Yes, Live;
-        /// Largest hash that `OBJECT ENCODING` calls a listpack; with a raised limit, a hash or set
-        /// stays one record up to 4 KiB
+        /// Largest hash that `OBJECT ENCODING` reports as a listpack. If the limit is raised, a
+        /// hash or set of up to 4 KiB is stored as a single record
         "hash-max-listpack-entries" hash_max_listpack_entries: usize = 512, [0, i64::MAX] "fields", Live;
-        /// Longest field or value of such a hash
+        /// Longest field or value in a hash that `OBJECT ENCODING` reports as a listpack
         "hash-max-listpack-value" hash_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
-        /// Largest list that `OBJECT ENCODING` calls a listpack, in elements; -1 to -5 mean 4 to 64 KiB
+        /// Largest list that `OBJECT ENCODING` reports as a listpack, in elements; -1 to -5 mean 4
+        /// to 64 KiB
         "list-max-listpack-size" list_max_listpack_size: i32 = -2, [-MAX_INT - 1, MAX_INT] "", Live;
-        /// Largest set of integers that `OBJECT ENCODING` calls an intset
+        /// Largest set of integers that `OBJECT ENCODING` reports as an intset
         "set-max-intset-entries" set_max_intset_entries: usize = 512, [0, i64::MAX] "members", Live;
-        /// Largest set that `OBJECT ENCODING` calls a listpack
+        /// Largest set that `OBJECT ENCODING` reports as a listpack
         "set-max-listpack-entries" set_max_listpack_entries: usize = 128, [0, i64::MAX] "members", Live;
-        /// Longest member of such a set
+        /// Longest member of a set that `OBJECT ENCODING` reports as a listpack
         "set-max-listpack-value" set_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
-        /// Largest sorted set that `OBJECT ENCODING` calls a listpack
+        /// Largest sorted set that `OBJECT ENCODING` reports as a listpack
         "zset-max-listpack-entries" zset_max_listpack_entries: usize = 128, [0, i64::MAX] "members", Live;
-        /// Longest member of such a sorted set
+        /// Longest member of a sorted set that `OBJECT ENCODING` reports as a listpack
         "zset-max-listpack-value" zset_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
     }
 }

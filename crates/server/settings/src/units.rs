@@ -1,12 +1,13 @@
-//! Parses and formats sizes, times and durabilities: `512mb`, `64KiB`, `4096`; `500ms`, `10s`,
-//! `5m`; `interval:100ms`.
+//! Parses and formats sizes (`512mb`, `64KiB`, `4096`), durations (`500ms`, `10s`, `5m`) and
+//! durability policies (`interval:100ms`).
 
 use std::time::Duration;
 
 use aryavarth::Durability;
 
-/// Units of sizes, in bytes. As in Redis, those with a `b` are powers of 1024, those without are
-/// powers of 1000. Those with an `i` are powers of 1024, too; Kubernetes writes them as `Gi`.
+/// Size suffixes and their values in bytes. As in Redis, suffixes with a `b` are powers of 1024 and
+/// single letters are powers of 1000. Suffixes with an `i`, such as Kubernetes' `Gi`, are also
+/// powers of 1024.
 const SIZES: [(&str, u64); 18] = [
     ("gb", 1 << 30),
     ("mb", 1 << 20),
@@ -28,38 +29,38 @@ const SIZES: [(&str, u64); 18] = [
     ("ti", 1 << 40),
 ];
 
-/// Units of time in milliseconds, longest first.
+/// Duration suffixes and their values in milliseconds, largest first.
 const SPANS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// The length of the leading digits.
+/// Splits `text` into its leading digits and the unit that follows.
 fn split(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// Parses a size with or without a unit, in any case.
+/// Parses a size in bytes, with an optional case-insensitive unit.
 pub fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = split(text);
     let (_, bytes) = SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
     number.parse::<u64>().ok()?.checked_mul(*bytes)
 }
 
-/// Formats a size with the largest unit that gives an integer.
+/// Formats a size using the largest unit that divides it evenly.
 pub fn show_size(bytes: u64) -> String {
     let fits = |length: u64| bytes != 0 && bytes.is_multiple_of(length);
     let (unit, length) = SIZES.iter().find(|(_, length)| fits(*length)).unwrap_or(&("", 1));
     format!("{}{unit}", bytes / length)
 }
 
-/// Parses an integer with a unit of time.
+/// Parses a duration written as an integer and a unit, such as `10s`.
 pub fn parse_span(text: &str) -> Option<Duration> {
     let (number, unit) = split(text);
     let (_, length) = SPANS.iter().find(|(name, _)| *name == unit)?;
     number.parse::<u64>().ok()?.checked_mul(*length).map(Duration::from_millis)
 }
 
-/// Parses `always`, `os` or `interval:TIME`, and the words of `appendfsync`. The engine checks the
-/// bounds.
+/// Parses `always`, `os`, `interval:TIME` or an `appendfsync` keyword. The engine validates the
+/// range of the interval.
 pub fn parse_durability(text: &str) -> Option<Durability> {
     match text {
         "always" => Some(Durability::Always),
@@ -69,7 +70,7 @@ pub fn parse_durability(text: &str) -> Option<Durability> {
     }
 }
 
-/// Formats a time with the largest unit that gives an integer.
+/// Formats a duration using the largest unit that divides it evenly.
 pub fn show_span(span: Duration) -> String {
     let total = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let fits = |length: u64| total != 0 && total.is_multiple_of(length);

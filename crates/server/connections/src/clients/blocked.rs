@@ -1,8 +1,9 @@
-//! Whether a client waits until a key is written, as after `BLPOP`.
+//! Tracks whether a client is blocked on a key by a command such as `BLPOP`.
 //!
-//! Several threads may want to end the wait at the same time: one that writes the key, the worker
-//! when the time has passed or the client leaves, one that runs `CLIENT UNBLOCK`. Only one of them
-//! ends it, so an element is popped for a client that gets it, or not at all.
+//! Several threads can race to unblock a client: one that writes the key, the client's worker on a
+//! timeout or disconnect, and one that runs `CLIENT UNBLOCK`. An atomic flag ensures that exactly
+//! one of them wins, so an element is never popped for a client that has already been given another
+//! reply.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,22 +20,22 @@ impl BlockedFlag {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Ends the wait. Returns false if it has ended already. Otherwise the caller has to answer the
-    /// client.
+    /// Clears the blocked flag. Returns `true` if this call unblocked the client, in which case the
+    /// caller must send the reply, or `false` if it was no longer blocked.
     pub fn end(&self) -> bool {
         self.0.swap(false, Ordering::AcqRel)
     }
 }
 
-/// The reply of a blocked command that is ended early.
+/// The reply sent to a blocked client that is unblocked before its command could be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReply {
-    /// What it replies when its time has passed.
+    /// The reply that the command would send if it had timed out.
     Timeout,
-    /// The error of `CLIENT UNBLOCK`.
+    /// The error reply requested with `CLIENT UNBLOCK … ERROR`.
     Error,
-    /// The server has become a replica, or replaces its data.
+    /// The server has become a replica or is replacing its dataset.
     StateChanged,
-    /// This node stops, or the one that has forwarded the command.
+    /// This node, or the node that forwarded the command, is shutting down.
     Stopping,
 }

@@ -1,4 +1,4 @@
-//! Chooses the clients to disconnect because of `maxmemory-clients`.
+//! Chooses which clients to disconnect when their buffers exceed `maxmemory-clients`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,19 +10,20 @@ use parking_lot::Mutex;
 
 use super::{Client, Clients, ConnectionEvent};
 
-/// Pause after no client could be evicted: the remaining memory belongs to clients that are exempt,
-/// or that are already leaving.
+/// How long to back off after an attempt that evicted nobody, which happens when the memory belongs
+/// to clients that are exempt or already disconnecting.
 const RESPITE: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub struct ClientEviction {
-    /// Until when no client is evicted. Locked during an eviction.
+    /// The monotonic time until which eviction is suspended. The lock also prevents concurrent
+    /// evictions.
     resting_until: Mutex<Duration>,
 }
 
 impl ClientEviction {
-    /// Marks the clients with the largest buffers as killed until the others are within `limit`,
-    /// and returns them. Returns none if another thread is evicting clients.
+    /// Marks the clients with the largest buffers as killed until the rest fit within `limit`
+    /// bytes, and returns them. Returns an empty list if another thread is already evicting.
     pub fn choose(&self, clients: &Clients, limit: usize) -> Vec<Arc<Client>> {
         let Some(mut resting_until) = self.resting_until.try_lock() else { return Vec::new() };
         let now = clock::monotonic();
@@ -41,8 +42,8 @@ impl ClientEviction {
     }
 }
 
-/// The clients with the largest buffers, enough to bring the others within `limit`. Killed clients
-/// count as gone.
+/// Selects clients, largest buffers first, until the rest fit within `limit` bytes. Clients that
+/// are already marked as killed are ignored.
 fn heaviest(clients: Vec<Arc<Client>>, limit: usize) -> Vec<Arc<Client>> {
     let memory = |client: &Client| client.memory.load(Ordering::Relaxed);
     let stays = |client: &Arc<Client>| !client.flags.killed.load(Ordering::Relaxed);
@@ -87,7 +88,8 @@ mod tests {
         let eviction = ClientEviction::default();
         let (clients, _) = clients(&[10, 50, 40, 5]);
         assert_eq!(numbers(&eviction.choose(&clients, 60)), [2]);
-        // The one chosen is on its way: it is not chosen again, nor is another in its place.
+        // The evicted client is still disconnecting. It must not be chosen again, and no other
+        // client may be evicted instead.
         assert!(eviction.choose(&clients, 60).is_empty());
         assert_eq!(clients.total(ConnectionEvent::Evicted), 1);
     }

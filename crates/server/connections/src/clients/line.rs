@@ -1,4 +1,4 @@
-//! The description of a client in `CLIENT LIST`, `CLIENT INFO` and `ACL LOG`.
+//! Formats the description of a client for `CLIENT LIST`, `CLIENT INFO` and `ACL LOG`.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
@@ -8,8 +8,8 @@ use aryavarth_acl::spec::CommandList;
 use super::{Client, Origin};
 
 impl Client {
-    /// The fields of Redis 7.2 in its order, without the end of the line. Fields without a meaning here
-    /// are 0.
+    /// Formats the client's `CLIENT LIST` line, without a trailing newline. The fields and their
+    /// order match Redis 7.2, and those that do not apply to this server are 0.
     pub fn line(&self, commands: CommandList) -> String {
         let names = self.names().clone();
         let count = |number: &std::sync::atomic::AtomicUsize| number.load(Ordering::Relaxed);
@@ -48,14 +48,15 @@ impl Client {
         line
     }
 
-    /// The name of the command that it has sent last.
+    /// Returns the name of the client's most recent command.
     pub fn last_command(&self, commands: CommandList) -> Option<&'static str> {
         let index = self.last_command.load(Ordering::Relaxed).checked_sub(1)?;
         commands.get(index).map(|spec| spec.full_name)
     }
 }
 
-/// One letter for each property; `N` if there is none.
+/// Returns the `flags` field of `CLIENT LIST`: one letter for each flag that is set, or `N` if none
+/// is.
 fn flags(client: &Client) -> String {
     let is = |flag: &std::sync::atomic::AtomicBool| flag.load(Ordering::Relaxed);
     let letters = [

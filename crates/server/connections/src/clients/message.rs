@@ -1,4 +1,4 @@
-//! Messages on their way to clients.
+//! Push messages in transit to clients: Pub/Sub messages, cache invalidations and `MONITOR` lines.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use aryavarth_resp::{OwnedRequest, Protocol, Reply};
 
 use super::{ClientId, Kind, Receiver};
 
-/// Memory of a delivery in addition to its bytes.
+/// Memory overhead of a delivery in bytes, excluding its payload.
 const OVERHEAD: usize = 64;
 
-/// A message for some clients of a worker.
+/// A push message addressed to one or more clients of the same worker.
 #[derive(Clone, Debug)]
 pub struct Delivery {
     pub to: Arc<[ClientId]>,
@@ -18,33 +18,37 @@ pub struct Delivery {
 
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// A message for the subscribers of `name`. `rest` has its channel and its payload, encoded, which
-    /// all deliveries of a publication share. Only the first one is `charged` with its memory.
+    /// A Pub/Sub message for the subscribers of `name`. `rest` holds the encoded channel and
+    /// payload, and is shared by all deliveries of the publication, so only the first delivery is
+    /// `charged` for its memory.
     Message { kind: Kind, name: Arc<[u8]>, rest: Arc<[u8]>, charged: bool },
-    /// Keys that a client must not cache any longer, as an array; `None` for all.
+    /// An encoded array of keys that the client must drop from its cache, or `None` to invalidate
+    /// all keys.
     Invalidation(Option<Arc<[u8]>>),
-    /// The client that got the invalidations of this one has left.
+    /// Tells the recipient that the client to which its invalidations were redirected has
+    /// disconnected.
     BrokenRedirection(ClientId),
-    /// A line for `MONITOR`, without the `+` at its beginning.
+    /// A line of `MONITOR` output, without the leading `+`.
     Line(Arc<[u8]>),
     /// Messages whose recipients the worker has to find.
     Unaddressed(Arc<Unaddressed>),
 }
 
-/// Messages that all workers get. A worker finds the recipients of one message at a time, so memory
-/// does not grow with the number of subscriptions.
+/// Pub/Sub messages that are broadcast to all workers without a recipient list. Each worker
+/// resolves the recipients one message at a time, so memory use does not grow with the number of
+/// subscriptions.
 #[derive(Debug)]
 pub struct Unaddressed {
-    /// Channels, each followed by its payload.
+    /// Alternating channel names and payloads.
     pub words: OwnedRequest,
-    /// The number of the newest subscription that gets them.
+    /// Sequence number of the newest subscription that should receive these messages.
     pub newest: u64,
-    /// The part of their memory that counts for each worker.
+    /// The share of the messages' memory, in bytes, that is charged to each worker.
     pub share: usize,
 }
 
 impl Delivery {
-    /// Its memory in bytes.
+    /// Returns the memory charged for this delivery, in bytes.
     pub fn size(&self) -> usize {
         let bytes = match &self.content {
             Content::Message { charged: false, .. } => 0,
@@ -56,7 +60,8 @@ impl Delivery {
 }
 
 impl Content {
-    /// Its length in the output of a client, in bytes. Names and headers may come on top.
+    /// Returns how many bytes the message adds to a client's output, excluding subscription names
+    /// and headers.
     pub fn length(&self) -> usize {
         match self {
             Content::Message { rest: bytes, .. } | Content::Line(bytes) => bytes.len(),
@@ -65,13 +70,15 @@ impl Content {
         }
     }
 
-    /// Whether the client still wants it.
+    /// Returns whether a client with this subscription state and protocol should still receive the
+    /// message.
     pub fn concerns(&self, receiver: Option<&Receiver>, protocol: Protocol) -> bool {
         match self {
             Content::Message { kind, name, .. } => {
                 receiver.is_some_and(|it| it.subscriptions.contains(*kind, name))
             }
-            // With RESP2, only a client that has subscribed to the channel can read it.
+            // RESP2 has no push type, so invalidations can only be sent to a client in subscriber
+            // mode.
             Content::Invalidation(_) => {
                 protocol == Protocol::Three
                     || receiver.is_some_and(|it| !it.subscriptions.is_empty())
@@ -83,7 +90,7 @@ impl Content {
     }
 }
 
-/// Strings in RESP2, without the header of an array around them.
+/// Encodes `words` as consecutive RESP2 bulk strings, without an array header.
 pub fn words(words: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Protocol::Two);
@@ -91,7 +98,7 @@ pub fn words(words: &[&[u8]]) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// An array of strings in RESP2.
+/// Encodes `words` as a RESP2 array of bulk strings.
 pub fn array(words: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Protocol::Two);
@@ -100,26 +107,26 @@ pub fn array(words: &[&[u8]]) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// Messages with their recipients.
+/// Published messages whose recipients have been resolved, ready to be sent to the workers.
 #[derive(Debug, Default)]
 pub struct Publication {
-    /// How many clients of this node get it. A client counts once for each subscription.
+    /// Number of recipients on this node. A client is counted once per matching subscription.
     pub receivers: usize,
-    /// By worker.
+    /// The deliveries, grouped by worker index.
     pub deliveries: Vec<(usize, Vec<Delivery>)>,
-    /// The request that publishes it on other nodes, or on replicas.
+    /// The encoded request that relays the publication to other nodes or to replicas.
     pub relayed: Option<Vec<u8>>,
 }
 
 impl Publication {
-    /// Its memory in bytes.
+    /// Returns the memory used by the publication, in bytes.
     pub fn size(&self) -> usize {
         let deliveries = self.deliveries.iter().flat_map(|(_, deliveries)| deliveries);
         let relayed = self.relayed.as_ref().map_or(0, Vec::len);
         deliveries.map(Delivery::size).sum::<usize>() + relayed
     }
 
-    /// Adds some clients of a worker.
+    /// Adds a delivery for clients served by `worker`.
     pub fn add(&mut self, worker: usize, delivery: Delivery) {
         self.receivers += delivery.to.len();
         match self.deliveries.iter_mut().find(|(other, _)| *other == worker) {

@@ -1,4 +1,4 @@
-//! `CLIENT PAUSE`: commands wait until a moment, all of them or only those that write.
+//! Implements `CLIENT PAUSE`, which delays either all commands or only writes until a deadline.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,21 +7,22 @@ use aryavarth_base::clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paused {
-    /// All except those that could end the pause.
+    /// Pauses all commands except those that could lift the pause.
     All,
     Writes,
 }
 
-/// Until when commands wait, in milliseconds of the monotonic clock; 0 for not at all.
+/// The deadlines until which commands are paused, in milliseconds of monotonic time. A deadline of
+/// 0 means no pause.
 #[derive(Debug, Default)]
 pub struct Pause {
     all: AtomicU64,
     writes: AtomicU64,
-    /// Whether writes wait because the server is about to stop. `CLIENT UNPAUSE` does not end that.
+    /// Whether writes are paused for shutdown. `CLIENT UNPAUSE` does not lift this pause.
     is_stopping: AtomicBool,
 }
 
-/// Interval at which a write checks whether a shutdown was aborted, in milliseconds.
+/// Interval, in milliseconds, at which a paused write checks whether the shutdown was aborted.
 const SHUTDOWN_CHECK: u64 = 20;
 
 impl Pause {
@@ -47,7 +48,8 @@ impl Pause {
         self.is_stopping.store(false, Ordering::Release);
     }
 
-    /// Whether commands may have to wait.
+    /// Returns whether a pause may be in effect. This fast check does not consider whether its
+    /// deadline has passed.
     #[inline(always)]
     pub fn is_on(&self) -> bool {
         self.all.load(Ordering::Acquire) != 0
@@ -55,7 +57,8 @@ impl Pause {
             || self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Until when a command must wait. `may_write` decides whether it may write.
+    /// Returns the monotonic time until which a command must wait, or `None` if it can run now.
+    /// `may_write` reports whether the command could write.
     #[inline(always)]
     pub fn until(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
         if self.is_on() { self.end_for(may_write) } else { None }

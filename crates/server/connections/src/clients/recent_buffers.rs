@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The number of seconds for which a size is remembered, which is the same as in Redis.
 const SECONDS: usize = 8;
 
-/// The bytes of requests that wait to be evaluated, and of replies that wait to be sent.
+/// The sizes, in bytes, of a client's unprocessed input and unsent output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BufferSizes {
     pub input: usize,
@@ -15,14 +15,15 @@ pub struct BufferSizes {
 }
 
 impl BufferSizes {
-    /// Returns the larger input and the larger output of the two.
+    /// Returns the field-wise maximum of the two buffer sizes.
     #[must_use]
     pub fn max(self, other: BufferSizes) -> BufferSizes {
         BufferSizes { input: self.input.max(other.input), output: self.output.max(other.output) }
     }
 }
 
-/// A ring with the largest sizes in each of the last seconds of the monotonic clock.
+/// A ring buffer that holds the peak buffer sizes for each of the last few seconds of monotonic
+/// time.
 #[derive(Debug, Default)]
 pub(super) struct RecentBuffers([(u64, BufferSizes); SECONDS]);
 

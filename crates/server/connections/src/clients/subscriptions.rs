@@ -1,4 +1,4 @@
-//! What a connection is sent without a request.
+//! Per-connection state for push messages: Pub/Sub subscriptions, key tracking and `MONITOR`.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use aryavarth_types::glob;
 
-/// Memory of a subscription in addition to its name: its entries here and in the registry.
+/// Memory overhead of a subscription in bytes, excluding its name. It covers the entries in both
+/// the connection and the shared registry.
 const OVERHEAD: usize = 512;
 
-/// What a client can subscribe to.
+/// The kind of a Pub/Sub subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The channels of `SUBSCRIBE`.
+    /// A channel subscribed to with `SUBSCRIBE`.
     Channel,
-    /// The patterns of `PSUBSCRIBE`.
+    /// A pattern subscribed to with `PSUBSCRIBE`.
     Pattern,
-    /// The channels of `SSUBSCRIBE`, which belong to a shard.
+    /// A shard channel subscribed to with `SSUBSCRIBE`.
     Shard,
 }
 
@@ -24,7 +25,7 @@ impl Kind {
     pub const COUNT: usize = 3;
     pub const ALL: [Kind; Kind::COUNT] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
-    /// Bytes of memory that a subscription takes.
+    /// Returns the memory, in bytes, used by a subscription to `name`.
     pub fn memory(self, name: &[u8]) -> usize {
         name.len() + OVERHEAD + if self == Kind::Pattern { glob::memory(name) } else { 0 }
     }
@@ -34,36 +35,38 @@ impl Kind {
     }
 }
 
-/// The state of a connection that receives messages. Others have none.
+/// Describes which push messages a connection receives. It is only allocated for connections that
+/// receive any.
 #[derive(Debug, Default)]
 pub struct Receiver {
     pub(crate) subscriptions: Subscriptions,
-    /// Set while the client tracks keys.
+    /// The `CLIENT TRACKING` mode, or `None` if tracking is off.
     pub(crate) tracking: Option<TrackingMode>,
-    /// Memory of the prefixes of keys that it tracks.
+    /// Memory used by the tracked key prefixes, in bytes.
     pub(crate) prefixes: usize,
-    /// Whether the client sees the commands of all clients.
+    /// Whether the client is in `MONITOR` mode.
     pub(crate) is_monitor: bool,
 }
 
 impl Receiver {
-    /// Whether the client may do nothing but listen.
+    /// Returns whether the client is a subscriber or monitor, and so may listen without ever
+    /// sending a request.
     #[inline]
     pub fn is_listener(&self) -> bool {
         self.is_monitor || !self.subscriptions.is_empty()
     }
 
-    /// Whether it receives nothing any more.
+    /// Returns whether the client no longer receives any kind of push message.
     pub fn is_idle(&self) -> bool {
         self.subscriptions.is_empty() && self.tracking.is_none() && !self.is_monitor
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory, in bytes, used by the subscriptions and tracked prefixes.
     pub fn memory(&self) -> usize {
         self.subscriptions.memory + self.prefixes
     }
 
-    /// For a session that reads in place of a client that tracks keys.
+    /// Creates the state for a session that reads on behalf of a client with key tracking enabled.
     pub(crate) fn only_tracking(mode: TrackingMode) -> Box<Receiver> {
         Box::new(Receiver { tracking: Some(mode), ..Receiver::default() })
     }
@@ -72,7 +75,7 @@ impl Receiver {
 /// A channel or pattern with its kind.
 pub type Subscription = (Kind, Arc<[u8]>);
 
-/// The channels and patterns of a connection.
+/// The channels and patterns to which a connection is subscribed.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     names: [BTreeSet<Arc<[u8]>>; Kind::COUNT],
@@ -80,7 +83,7 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Adds a name. Returns `None` if it was among them.
+    /// Adds a subscription and returns its shared name, or `None` if it already exists.
     pub fn add(&mut self, kind: Kind, name: &[u8]) -> Option<Arc<[u8]>> {
         if self.contains(kind, name) {
             return None;
@@ -91,7 +94,7 @@ impl Subscriptions {
         Some(name)
     }
 
-    /// Removes a name. Returns whether it was among them.
+    /// Removes a subscription and returns whether it existed.
     pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         let removed = self.names[kind.index()].remove(name);
         if removed {
@@ -104,13 +107,13 @@ impl Subscriptions {
         self.names[kind.index()].contains(name)
     }
 
-    /// The names of one kind, in order.
+    /// Returns the names of all subscriptions of the given kind, in sorted order.
     pub fn names(&self, kind: Kind) -> impl Iterator<Item = &Arc<[u8]>> {
         self.names[kind.index()].iter()
     }
 
-    /// All subscriptions that follow `last`, or all if it is `None`. One that was removed meanwhile
-    /// still has its place.
+    /// Iterates over the subscriptions that sort after `last`, or over all of them if `last` is
+    /// `None`. This works even if `last` has since been removed.
     pub fn after<'s>(
         &'s self,
         last: Option<&'s Subscription>,
@@ -128,7 +131,8 @@ impl Subscriptions {
         self.names[kind.index()].len()
     }
 
-    /// The number in confirmations: channels and patterns together, or shard channels.
+    /// Returns the subscription count to report in a subscribe or unsubscribe confirmation.
+    /// Channels and patterns are counted together, and shard channels separately.
     pub fn reported(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.len(Kind::Channel) + self.len(Kind::Pattern),
@@ -141,30 +145,30 @@ impl Subscriptions {
     }
 }
 
-/// Which reads a client caches.
+/// Selects which reads are tracked for client-side caching.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Caching {
     #[default]
     All,
-    /// Those after `CLIENT CACHING yes`.
+    /// Tracks only reads that follow `CLIENT CACHING yes`.
     OptIn,
-    /// All but those after `CLIENT CACHING no`.
+    /// Tracks all reads except those that follow `CLIENT CACHING no`.
     OptOut,
 }
 
-/// How a connection tracks keys.
+/// A connection's `CLIENT TRACKING` options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingMode {
     pub caching: Caching,
-    /// `CLIENT CACHING` was sent before the next command.
+    /// Whether `CLIENT CACHING` has overridden the default for the next command.
     pub is_exception: bool,
     pub is_broadcast: bool,
-    /// The client gets no invalidations for its own writes.
+    /// Whether invalidations for the client's own writes are suppressed (`NOLOOP`).
     pub skips_own: bool,
 }
 
 impl TrackingMode {
-    /// Whether the keys of the next read are remembered.
+    /// Returns whether the keys of the next read should be recorded for invalidation.
     pub fn remembers(&self) -> bool {
         !self.is_broadcast
             && match self.caching {

@@ -1,34 +1,37 @@
-//! Detects when reads wait for the disk, so that a worker can leave them to other threads.
+//! Detects when reads block on the disk, so that a worker can offload them to other threads.
 //!
 //! ```text
 //!  a command was slow ─▶ did this thread read from a device? ─ yes, several times within a second
 //!                                                              ─▶ check residency before each read
 //! ```
 //!
-//! Checking whether a record is in memory costs a system call, too much while all records are. So a
-//! worker whose store fits into memory checks only for a while after it has waited for the disk, as
-//! after a restart of the machine. It stops early if it finds all records in memory.
+//! Checking whether a record is resident in memory costs a system call, which is too expensive when
+//! every record is resident anyway. If the store fits in memory, a worker therefore checks only for
+//! a short period after it has blocked on the disk, as happens after a reboot. It stops checking
+//! early if it keeps finding all records in memory.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use aryavarth_os::process::thread_blocks_read;
 
-/// A command that takes longer may have waited for the disk.
+/// Commands that take at least this long are suspected of having blocked on the disk.
 const SUSPICIOUS: Duration = Duration::from_micros(100);
-/// How long a worker checks residency after it has waited.
+/// How long a worker keeps checking that records are in memory after it has blocked on the disk.
 const CAREFUL: Duration = Duration::from_secs(2);
-/// Number of requests in a row without a miss, after which a worker stops checking early.
+/// Number of consecutive requests served entirely from memory after which a worker stops its
+/// residency checks early.
 const MAX_RESIDENT: u32 = 10_000;
-/// Waits within `WINDOW` before a worker checks residency: opening a file may need a read, too.
+/// Number of disk waits within `WINDOW` that enable residency checks. One is not enough, because
+/// opening a file can also read from the disk.
 const STRIKES: u8 = 3;
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// The state of one worker.
+/// Per-worker state that decides whether to check that records are in memory before reading them.
 #[derive(Debug, Default)]
 pub struct ColdReads {
     until: Cell<Duration>,
-    /// Number of requests in a row without a miss.
+    /// Number of consecutive requests that were served entirely from memory.
     resident: Cell<u32>,
     fetched: Cell<Option<u64>>,
     strikes: Cell<u8>,
@@ -36,7 +39,7 @@ pub struct ColdReads {
 }
 
 impl ColdReads {
-    /// Whether to check residency before reading.
+    /// Returns whether the worker should check that a record is in memory before reading it.
     #[inline]
     pub fn is_active(&self, now: Duration) -> bool {
         now < self.until.get()
@@ -53,7 +56,7 @@ impl ColdReads {
 
     fn look(&self, now: Duration) {
         let Some(fetched) = thread_blocks_read() else { return };
-        // The first call only gets the starting value.
+        // The first call only establishes a baseline for the number of blocks read.
         if self.fetched.replace(Some(fetched)).is_some_and(|before| fetched > before) {
             self.strike(now);
         }
@@ -70,7 +73,7 @@ impl ColdReads {
         }
     }
 
-    /// Records that something was not in memory.
+    /// Records that a read needed the disk, which starts or extends the period of residency checks.
     pub fn missed(&self, now: Duration) {
         self.until.set(now + CAREFUL);
         self.resident.set(0);

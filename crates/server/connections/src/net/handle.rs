@@ -1,4 +1,5 @@
-//! How other threads reach a worker: a queue of messages, and a waker.
+//! The handle through which other threads communicate with a worker, consisting of a message queue
+//! and a waker.
 
 use std::io;
 use std::sync::Arc;
@@ -17,24 +18,24 @@ use super::tunnel::Tunnel;
 use crate::clients::{ClientId, Delivery, Origin, UnblockReply};
 use crate::stats::Unfinished;
 
-/// What the session for the requests of another node begins with.
+/// The initial state of a session that executes requests from another node.
 #[derive(Default)]
 pub struct CallState {
-    /// The keys that a command about all keys covers.
+    /// Restricts which keys are visible to commands that operate on the whole keyspace.
     pub scope: Option<Box<Scope>>,
-    /// The number of the parked watch that it continues.
+    /// ID of the `WATCH` state, parked by an earlier call, that this session resumes.
     pub resumed_watch: Option<u64>,
-    /// The number under which its watch is parked in the end.
+    /// ID under which the session's `WATCH` state is parked when the call finishes.
     pub parking: Option<u64>,
 }
 
 pub enum Message {
-    /// Serve this connection.
+    /// Hands a newly accepted connection to the worker.
     Connection(Socket, Origin),
-    /// Serve a connection of the console, as this user and in this database.
+    /// Hands over a console connection, optionally with its user and selected database.
     Console(Socket, Origin, Option<(Login, Database)>),
-    /// Serve requests of another node. With a login, the node forwards them for a client with that
-    /// user; without one, they are its own.
+    /// Hands over requests from another node. If `login` is set, they are forwarded on behalf of a
+    /// client with that user. Otherwise they come from the node itself.
     PeerRequests {
         requests: PeerRequests,
         from: NodeId,
@@ -43,19 +44,19 @@ pub enum Message {
         database: Database,
         state: CallState,
     },
-    /// Serve a connection that a follower passes on, whose session has this state.
+    /// Hands over a connection tunneled by a follower, along with its encoded session state.
     Tunnel(Tunnel, Vec<u8>),
-    /// The tunnels of these clients can be read or written.
+    /// The tunnels of these clients have become readable or writable.
     TunnelsReady(Vec<ClientId>),
-    /// A job of a connection has finished, or a command that has waited for its keys.
+    /// A client's background job or blocked command has finished.
     Done(JobDone),
-    /// The records that the requests of these clients have missed are in memory.
+    /// The records that these clients were waiting for have been read from disk into memory.
     Fetched(Vec<ClientId>),
-    /// Answer this client, whose wait for keys was ended by `CLIENT UNBLOCK`.
+    /// Asks the worker to reply to a client that was unblocked by `CLIENT UNBLOCK`.
     Unblock(ClientId, UnblockReply),
-    /// Serve the commands that wait for keys of this queue.
+    /// Asks the worker to serve the clients that are blocked on keys of this write queue.
     ServeWaiters(QueueId),
-    /// Continue with the snapshot that this client receives.
+    /// Asks the worker to continue sending a snapshot to this client.
     Refill(ClientId),
     /// Close this client's connection.
     Kill(ClientId),
@@ -63,19 +64,19 @@ pub enum Message {
     CheckLogins,
     /// Messages for subscribers.
     Deliver(Vec<Delivery>),
-    /// Retry commands that wait.
+    /// Asks the worker to retry its waiting commands.
     Resume,
-    /// Finish accepted requests, then stop.
+    /// Asks the worker to finish the requests that it has accepted and then stop.
     Stop,
 }
 
 pub struct JobDone {
     pub client: ClientId,
-    /// Encoded as RESP.
+    /// The job's reply, encoded as RESP.
     pub reply: Vec<u8>,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
-    /// Statistics to record.
+    /// Command statistics that still have to be recorded.
     pub unfinished: Option<Unfinished>,
     /// Whether the command had no effect and may be sent again.
     pub may_retry: bool,
@@ -83,16 +84,16 @@ pub struct JobDone {
 
 /// Wakes a worker.
 pub enum Waker {
-    /// An event of its event loop.
+    /// Wakes the worker's `mio` event loop.
     Event(mio::Waker),
-    /// A notification of its task, in a simulation.
+    /// Notifies the task that runs the worker in a simulation.
     #[cfg(feature = "simulated-cluster")]
     Task(Arc<tokio::sync::Notify>),
 }
 
 pub struct WorkerHandle {
     waker: Waker,
-    /// `None` once the worker has stopped.
+    /// The worker's pending messages, or `None` once it has stopped.
     inbox: Mutex<Option<Vec<Message>>>,
     /// Whether to wake the worker when batches complete.
     wakes_on_completion: AtomicBool,
@@ -109,14 +110,14 @@ impl WorkerHandle {
         }
     }
 
-    /// The running worker with the fewest connections.
+    /// Returns the running worker with the fewest connections.
     pub fn least_busy(workers: &[Arc<WorkerHandle>]) -> Option<&Arc<WorkerHandle>> {
         let running = workers.iter().filter(|worker| !worker.has_ended());
         running.min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
     }
 
-    /// Sends a message. If the worker has stopped, the message is dropped. That closes a new
-    /// connection, and lets another node send its requests again.
+    /// Queues a message and wakes the worker. If the worker has stopped, the message is dropped,
+    /// which closes any new connection in it and lets a peer node resend its requests.
     pub fn send(&self, message: Message) {
         if let Some(inbox) = &mut *self.inbox.lock() {
             inbox.push(message);
@@ -124,26 +125,26 @@ impl WorkerHandle {
         self.wake();
     }
 
-    /// Wakes the worker after batches have completed, if it waits for some.
+    /// Signals that batches have completed, waking the worker if it is waiting for any.
     #[inline]
     pub fn completed(&self) {
-        // With the fence of `wake_on_completion`: either the worker sees the batches, or this sees
-        // that the worker waits.
+        // This pairs with the fence in `wake_on_completion`: either the worker sees the completed
+        // batches, or this thread sees that the worker is waiting.
         fence(Ordering::SeqCst);
         if self.wakes_on_completion.swap(false, Ordering::AcqRel) {
             self.wake();
         }
     }
 
-    /// From now on, completed batches wake the worker. It must check afterwards which have
-    /// completed.
+    /// Requests a wakeup when a batch completes. To avoid a lost wakeup, the worker must check for
+    /// completed batches after this call.
     #[inline]
     pub fn wake_on_completion(&self) {
         self.wakes_on_completion.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
     }
 
-    /// Completed batches no longer wake the worker.
+    /// Cancels the request to wake the worker when a batch completes.
     #[inline]
     pub fn ignore_completion(&self) {
         self.wakes_on_completion.store(false, Ordering::Release);
@@ -154,7 +155,7 @@ impl WorkerHandle {
         inbox.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Called when the worker has stopped.
+    /// Marks the worker as stopped and drops its pending messages.
     pub fn end(&self) {
         *self.inbox.lock() = None;
     }
@@ -163,7 +164,8 @@ impl WorkerHandle {
         self.inbox.lock().is_none()
     }
 
-    /// Connections of the worker, including those on their way to it.
+    /// Returns the worker's connection counter, which includes connections still waiting in its
+    /// inbox.
     #[inline]
     pub fn connections(&self) -> &AtomicUsize {
         &self.connections
@@ -172,7 +174,7 @@ impl WorkerHandle {
     fn wake(&self) {
         match &self.waker {
             Waker::Event(waker) => {
-                // Waking fails only if the worker was woken too often to count.
+                // Waking can only fail if the wakeup counter overflows.
                 let woken: io::Result<()> = waker.wake();
                 debug_assert!(woken.is_ok());
             }

@@ -20,10 +20,11 @@ use super::socket::Socket;
 use super::tls_socket::TlsSocket;
 use crate::clients::Origin;
 
-/// The TLS configuration of new connections; replaced as a whole when certificates change.
+/// The TLS configuration for new connections, which is replaced atomically when the certificates
+/// change.
 pub type SharedTls = Arc<RwLock<Arc<ServerConfig>>>;
 
-/// Unanswered keepalive probes before a peer counts as dead.
+/// Number of unanswered keepalive probes after which a peer is considered dead.
 const PROBES: u32 = 3;
 
 #[derive(Clone)]
@@ -41,7 +42,7 @@ enum Inner {
     Unix(UnixListener, PathBuf),
 }
 
-/// Whether `path` is a socket that an ended process has left behind.
+/// Returns whether `path` is a stale Unix socket left by a process that has exited.
 fn is_left_behind(path: &Path) -> bool {
     let is_socket = rustix::fs::lstat(path)
         .is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Socket);
@@ -49,7 +50,7 @@ fn is_left_behind(path: &Path) -> bool {
     is_socket && asked.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// The operating system refuses to listen at an address.
+/// An error from the operating system while trying to listen on an address.
 #[derive(Debug)]
 pub struct ListenError {
     pub address: SocketAddr,
@@ -57,7 +58,8 @@ pub struct ListenError {
 }
 
 impl Listener {
-    /// Listens at `port` on all addresses of `bind`; on none if `port` is 0.
+    /// Listens on `port` at every address in the `bind` setting. Returns no listeners if `port`
+    /// is 0.
     pub fn on_all(
         config: &Config,
         port: u16,
@@ -90,8 +92,8 @@ impl Listener {
         Ok(Listener { inner: Inner::Tcp(listener, encryption) })
     }
 
-    /// Listens on a path. Replaces a socket that an ended process has left behind. The socket gets
-    /// `mode` and `group` before anybody can connect.
+    /// Listens on a Unix socket at `path`, replacing a stale socket file if there is one. `mode`
+    /// and `group` are applied before any client can connect.
     pub fn unix(
         path: &Path,
         mode: Option<u32>,
@@ -110,7 +112,8 @@ impl Listener {
             }
             other => other?,
         }
-        // From here on, dropping the listener removes the socket.
+        // Construct the listener now, so that dropping it removes the socket file if a later step
+        // fails.
         let inner = Inner::Unix(UnixListener::from_std(StdUnixListener::from(socket)), path.into());
         let listener = Listener { inner };
         if let Some(group) = group {
@@ -125,7 +128,7 @@ impl Listener {
         Ok(listener)
     }
 
-    /// The address to which the socket is bound.
+    /// Returns the address to which the socket is bound.
     pub fn address(&self) -> io::Result<String> {
         match &self.inner {
             Inner::Tcp(listener, _) => Ok(listener.local_addr()?.to_string()),
@@ -140,8 +143,8 @@ impl Listener {
         }
     }
 
-    /// Accepts a connection; `None` if none waits. `keepalive` is the idle time before the first
-    /// probe.
+    /// Accepts a connection, or returns `None` if none is pending. `keepalive` is the idle time
+    /// before the first TCP keepalive probe.
     pub fn accept(&mut self, keepalive: Option<Duration>) -> io::Result<Option<(Socket, Origin)>> {
         loop {
             let accepted = match &self.inner {
@@ -157,7 +160,7 @@ impl Listener {
                 Ok(accepted) => return Ok(Some(accepted)),
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => return Ok(None),
-                    // The client left before the connection was accepted.
+                    // The client disconnected before it could be accepted, so try the next one.
                     io::ErrorKind::ConnectionAborted
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::NotConnected
@@ -168,7 +171,7 @@ impl Listener {
         }
     }
 
-    /// Reports waiting connections under `token`.
+    /// Registers the listener so that incoming connections are reported under `token`.
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.inner {
             Inner::Tcp(listener, _) => listener.register(registry, token, Interest::READABLE),
@@ -177,7 +180,7 @@ impl Listener {
     }
 
     pub fn deregister(&mut self, registry: &Registry) {
-        // The listener is closed right after.
+        // Errors can be ignored because the listener is about to be closed.
         let _ = match &mut self.inner {
             Inner::Tcp(listener, _) => listener.deregister(registry),
             Inner::Unix(listener, _) => listener.deregister(registry),
@@ -198,7 +201,7 @@ fn prepare(
 ) -> io::Result<(Socket, Origin)> {
     stream.set_nodelay(true)?;
     if let Some(time) = keepalive {
-        // As in Redis. The operating system takes whole seconds.
+        // Use the same probe interval as Redis. The operating system only accepts whole seconds.
         let interval = (time / PROBES).max(Duration::from_secs(1));
         let probes =
             TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(PROBES);
@@ -218,7 +221,8 @@ fn prepare(
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Inner::Unix(_, path) = &self.inner {
-            // If this fails, the next server removes the socket.
+            // A failure is harmless, because the next server to start removes the stale socket
+            // file.
             let _ = rustix::fs::unlink(path);
         }
     }
@@ -231,7 +235,8 @@ mod tests {
 
     use super::*;
 
-    /// After how much silence a connection is probed that was accepted with this setting.
+    /// Accepts a connection with the given `keepalive` setting, and returns the keepalive time
+    /// configured on its socket.
     fn probed_after(keepalive: Option<Duration>) -> Option<Duration> {
         let address = "127.0.0.1:0".parse().unwrap();
         let mut listener = Listener::tcp(address, 8, Encryption::None).unwrap();
@@ -263,7 +268,7 @@ mod tests {
             assert_eq!(found & 0o777, mode);
             drop(listener);
             assert!(!path.exists());
-            // A socket file that a crash left behind is replaced.
+            // Leave a stale socket file, as a crash would, for the next iteration to replace.
             drop(StdUnixListener::bind(&path).unwrap());
         }
     }

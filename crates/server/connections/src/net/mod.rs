@@ -1,5 +1,5 @@
-//! What workers and the rest of the server share about connections: sockets, TLS, replies that
-//! wait, and the inboxes of workers.
+//! Networking types shared by the workers and the rest of the server: sockets, TLS, output buffers
+//! and worker inboxes. Connections, messages and replies flow as follows:
 //!
 //! ```text
 //!  listener ─ accept ─▶ the worker with the fewest connections ─▶ socket

@@ -1,4 +1,13 @@
-//! Replies that wait for the client to read them, or for the batches on which they depend.
+//! A connection's output buffer, which holds back each reply until the write batch it depends on
+//! has completed.
+//!
+//! A command writes its reply immediately, before the data that it wrote or read is committed.
+//! Sending the reply at that point could acknowledge a write that later fails. The buffer therefore
+//! groups consecutive replies that depend on the same batch into a *region*, and releases the
+//! regions in order. If a batch fails, each reply in its region is replaced with an error.
+//!
+//! In this example, the replies for batch 9 must wait for batch 7 as well, because a client expects
+//! replies in request order:
 //!
 //! ```text
 //!            sent │ may go out │ held for batch 7 │ held for batch 9
@@ -8,8 +17,8 @@
 //!
 //! # Invariants
 //! - Batches may belong to different shard queues. A region is released once its batch has
-//!   completed and all earlier regions are released.
-//! - The starts in `held` ascend. A region without replies may be empty.
+//!   completed and all earlier regions have been released.
+//! - The start offsets in `held` are in ascending order. A region without replies may be empty.
 //! - Every reply after `held[0].start` is counted in its region.
 
 use std::collections::VecDeque;
@@ -24,17 +33,19 @@ use super::waits::{Answered, KeptWrite, Waits};
 use crate::clients::Publication;
 use crate::stats::Awaited;
 
-/// Buffer capacity that an idle connection keeps.
+/// Maximum buffer capacity, in bytes, that an idle connection retains.
 const KEPT: usize = 512;
-/// Buffer capacity that a busy connection keeps.
+/// Maximum buffer capacity, in bytes, that an active connection retains after sending all its
+/// output.
 const MAX_KEPT: usize = 256 << 10;
-/// Sent bytes are dropped from the front once they are this many.
+/// Minimum number of sent bytes before they are removed from the front of the buffer.
 const DROPPED_AT: usize = 256 << 10;
 
-/// Length from which on a part of a message is shared instead of copied, in bytes.
+/// Message parts of at least this many bytes are shared between recipients instead of copied.
 const SHARED_FROM: usize = 16 << 10;
 
-/// Stands for replies that depend on no batch and only wait for earlier replies.
+/// Placeholder batch ID for replies that depend on no batch and only have to wait for earlier
+/// replies.
 const INDEPENDENT: BatchId = BatchId { queue_id: QueueId::FIRST, number: BatchNumber(0) };
 
 /// A region of replies that depend on the same batch.
@@ -57,37 +68,39 @@ impl Held {
     }
 }
 
-/// A message that is published once the replies before it may be sent. So its receivers see the
-/// earlier writes of the publisher.
+/// A message whose publication is deferred until the replies before it can be sent, so that
+/// subscribers can see the publisher's earlier writes.
 #[derive(Debug)]
 struct PendingPublication {
-    /// The number of released regions from which on it may be published.
+    /// The message is published once this many regions have been released in total.
     due: u64,
-    /// Whether it belongs to a transaction that also writes. If that fails, it is dropped.
+    /// Whether the message is part of a transaction that also writes, in which case it is dropped
+    /// if that write fails.
     is_in_batch: bool,
     publication: Publication,
 }
 
-/// The replies of a connection that are not sent yet.
+/// A connection's buffer of unsent replies.
 #[derive(Debug, Default)]
 pub struct Output {
     bytes: Vec<u8>,
     written: usize,
     /// Length of the newest reply, in bytes.
     newest: usize,
-    /// Long messages between these bytes.
+    /// Large message payloads that are shared with other connections and interleaved with `bytes`
+    /// when sent.
     shared: SharedParts,
     held: VecDeque<Held>,
-    /// Number of regions that were ever released.
+    /// Total number of reply regions released so far.
     released: u64,
-    /// The requests whose clients wait for a reply.
+    /// The requests whose replies are still held, tracked to measure their latency.
     waits: Waits,
     lost: Vec<String>,
-    /// Whether a request had no effect and may be sent again.
+    /// Whether a request failed without taking effect, so that it is safe to retry.
     may_retry: bool,
-    /// Messages that the client has published.
+    /// Messages published by this client that have not yet been sent to subscribers.
     publications: VecDeque<PendingPublication>,
-    /// Memory of these messages, in bytes.
+    /// Memory used by the pending `publications`, in bytes.
     published: usize,
     /// Whether anything was sent since the last call of `shrink_if_idle`.
     used: bool,
@@ -105,32 +118,32 @@ impl Output {
         self.waits.shrink();
     }
 
-    /// The buffer to which replies are appended.
+    /// Returns the buffer to which replies are appended.
     #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Where the next reply will start.
+    /// Returns the buffer offset at which the next reply will start.
     #[inline]
     pub fn end(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes that are not sent yet.
+    /// Returns the number of bytes that have not been sent yet.
     #[inline]
     pub fn pending(&self) -> usize {
         self.bytes.len() - self.written + self.shared.unsent()
     }
 
-    /// As [`pending`](Output::pending), without the newest reply.
+    /// Returns the number of [`pending`](Output::pending) bytes, excluding the most recent reply.
     #[inline]
     pub fn backlog(&self) -> usize {
         self.pending().saturating_sub(self.newest)
     }
 
-    /// Appends a part of a message to the bytes of that message. `receivers` is how many connections
-    /// get it.
+    /// Appends `part` to the message being written, sharing it instead of copying if it is large.
+    /// `receivers` is the number of connections that receive it.
     pub fn append_shared(&mut self, part: &Arc<[u8]>, receivers: usize) {
         if part.len() < SHARED_FROM {
             self.bytes.extend_from_slice(part);
@@ -148,7 +161,8 @@ impl Output {
         }
     }
 
-    /// Bytes of replies and messages that wait. If they are too many, the client's requests wait.
+    /// Returns the total size of unsent replies and pending publications, which is used to apply
+    /// backpressure to the client's requests.
     #[inline]
     pub fn waiting(&self) -> usize {
         self.pending() + self.published
@@ -161,24 +175,26 @@ impl Output {
         bytes + held + self.waits.memory() + self.published
     }
 
-    /// Whether a reply waits for a batch.
+    /// Returns whether any output is being held until a batch completes.
     #[inline]
     pub fn is_held(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Whether replies wait for a batch, or messages of the client are not published yet.
+    /// Returns whether any reply is waiting for a batch or any of the client's messages is waiting
+    /// to be published.
     pub fn has_unreleased(&self) -> bool {
         self.is_held() || !self.publications.is_empty()
     }
 
-    /// Drops everything from `start` on.
+    /// Discards all output from offset `start` onward.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
         self.shared.truncate(start);
     }
 
-    /// Ends a reply that begins at `start` and depends on `batch`, if any.
+    /// Finishes the reply that begins at offset `start`. If `batch` is given, the reply is held
+    /// until that batch completes.
     #[inline]
     pub fn replied(&mut self, start: usize, batch: Option<BatchId>) {
         self.newest = self.bytes.len().saturating_sub(start);
@@ -199,26 +215,29 @@ impl Output {
         }
     }
 
-    /// Records that a request had no effect and may be sent again.
+    /// Records that a request failed without taking effect, so that it is safe to retry.
     #[inline]
     pub fn note_retry(&mut self) {
         self.may_retry = true;
     }
 
-    /// Whether a request had no effect and may be sent again. For nodes that forward requests.
+    /// Returns whether a request failed without taking effect, so that the node that forwarded it
+    /// can safely retry.
     #[inline]
     pub fn may_retry(&self) -> bool {
         self.may_retry
     }
 
-    /// Records that a client waits for the newest reply.
+    /// Registers the request for the most recent reply, so that its latency can be measured when
+    /// the reply is released.
     #[inline]
     pub fn note_wait(&mut self, request: Awaited) {
         self.waits.add(request, self.due());
     }
 
-    /// Keeps the words of a write that was read at `read_at`, in case its client waits for too long.
-    /// `was_slow` is whether its evaluation alone took too long.
+    /// Saves the arguments of a write received at `read_at`, so that it can be added to the slow
+    /// log if its reply is delayed. `was_slow` indicates that its execution alone exceeded the
+    /// threshold.
     #[inline(always)]
     pub fn keep_write(
         &mut self,
@@ -229,15 +248,15 @@ impl Output {
         self.waits.keep(read_at, self.due(), was_slow, words);
     }
 
-    /// Publishes a message once the newest reply may be sent. `is_in_batch` is whether that reply
-    /// depends on a batch.
+    /// Queues a message to be published once the most recent reply is released. `is_in_batch`
+    /// indicates whether that reply depends on a batch.
     pub fn publish(&mut self, publication: Publication, is_in_batch: bool) {
         let due = self.due();
         self.published += publication.size();
         self.publications.push_back(PendingPublication { due, is_in_batch, publication });
     }
 
-    /// The next message to publish now, each once.
+    /// Removes and returns the next message that is ready to be published.
     #[inline]
     pub fn next_publication(&mut self) -> Option<Publication> {
         let next = self.publications.front()?;
@@ -249,25 +268,27 @@ impl Output {
         Some(next.publication)
     }
 
-    /// The number of released regions from which on the newest reply may be sent.
+    /// Returns the total number of regions that must be released before the most recent reply can
+    /// be sent.
     #[inline]
     fn due(&self) -> u64 {
         self.released + self.held.len() as u64
     }
 
-    /// The next requests whose replies may be sent, each once.
+    /// Removes and returns the next group of requests whose replies have been released.
     #[inline]
     pub fn next_answered(&mut self) -> Option<Answered> {
         self.waits.next_answered(self.released)
     }
 
-    /// The next write that was kept and whose reply may be sent, each once.
+    /// Removes and returns the next slow log candidate whose reply has been released.
     #[inline]
     pub fn next_write(&mut self) -> Option<KeptWrite> {
         self.waits.next_write(self.released)
     }
 
-    /// [Releases](Output::release) what is committed; the bytes that may be sent now.
+    /// [Releases](Output::release) the replies of completed batches, and returns the bytes that can
+    /// be sent now.
     #[cfg(test)]
     pub fn sendable(
         &mut self,
@@ -278,7 +299,7 @@ impl Output {
         self.ready()
     }
 
-    /// The next bytes that may be sent now. More may follow.
+    /// Returns the next contiguous slice that can be sent. More output may be ready after it.
     #[inline]
     pub fn ready(&self) -> &[u8] {
         let end = self.held.front().map_or(self.bytes.len(), |held| held.start);
@@ -289,7 +310,7 @@ impl Output {
         }
     }
 
-    /// Records that so many of them were sent.
+    /// Advances past `bytes` bytes of ready output that were written to the socket.
     pub fn sent(&mut self, bytes: usize) {
         if self.shared.first() == Some(self.written) {
             self.shared.sent(bytes);
@@ -297,7 +318,7 @@ impl Output {
             self.written += bytes;
         }
         if self.written == self.bytes.len() && self.shared.is_empty() {
-            // Only regions without replies can follow.
+            // The whole buffer has been sent, so any regions that are still held must be empty.
             self.held.iter_mut().for_each(|held| held.start = 0);
             self.written = 0;
             self.bytes.clear();
@@ -314,8 +335,8 @@ impl Output {
         }
     }
 
-    /// Releases regions whose batches have completed. Must be called soon: failures are not
-    /// remembered for ever.
+    /// Releases the replies whose batches have completed. Call this promptly, because batch
+    /// failures are not retained indefinitely.
     pub fn release<'o>(
         &mut self,
         outcomes_of: impl Fn(QueueId) -> &'o Outcomes,
@@ -336,20 +357,21 @@ impl Output {
         }
     }
 
-    /// Drops the messages of the batch that was released last, which has failed.
+    /// Drops the pending publications that belong to the failed batch that was just released.
     fn drop_publications(&mut self) {
         let failed = self.released;
         self.publications.retain(|it| !(it.is_in_batch && it.due == failed));
         self.published = self.publications.iter().map(|it| it.publication.size()).sum();
     }
 
-    /// The errors that have replaced replies since the last call.
+    /// Takes the error messages that have replaced the replies of failed batches since the last
+    /// call.
     #[inline]
     pub fn take_lost(&mut self) -> Vec<String> {
         std::mem::take(&mut self.lost)
     }
 
-    /// Replaces the replies of a failed batch by errors.
+    /// Replaces each reply of a failed batch with an error.
     fn replace(&mut self, held: Held, error: &str, protocol: Protocol) {
         let end = self.held.front().map_or(self.bytes.len(), |next| next.start);
         let mut errors = Vec::new();

@@ -1,13 +1,14 @@
-//! Requests that another node forwards. A worker handles them like a connection whose client sends
-//! them and then closes its side.
+//! Requests forwarded by another node. A worker treats them as a connection whose client sends the
+//! requests and then closes its write side.
 //!
 //! ```text
 //!  another node ─ requests ─▶ PeerRequests ─ as a connection ─▶ worker ─▶ replies
 //!               ◀──────────────── all of them, after the last one ◀──────────┘
 //! ```
 //!
-//! If the worker drops them earlier, the other node learns only that the outcome is unknown. If no
-//! worker has read them, as the server is stopping, they may be sent again.
+//! If the worker drops the requests before answering all of them, the other node only learns that
+//! the outcome is unknown. If no worker ever read them, because the server is shutting down, they
+//! are safe to retry.
 
 use std::io;
 
@@ -17,12 +18,12 @@ use tokio::sync::oneshot;
 #[derive(Debug, PartialEq, Eq)]
 pub struct PeerReplies {
     pub bytes: Vec<u8>,
-    /// Whether the requests had no effect and may be sent again.
+    /// Whether the requests had no effect and are safe to retry.
     pub may_retry: bool,
 }
 
 impl PeerReplies {
-    /// The reply to requests that no worker has read.
+    /// Returns the retryable error reply for requests that no worker has read.
     pub fn unread() -> PeerReplies {
         PeerReplies { bytes: b"-TRYAGAIN The node is stopping\r\n".to_vec(), may_retry: true }
     }
@@ -37,19 +38,21 @@ pub struct PeerRequests {
 }
 
 impl PeerRequests {
-    /// Also returns the receiver for all replies.
+    /// Wraps the encoded `requests`, and returns them with a channel that will receive all their
+    /// replies together.
     pub fn new(requests: Vec<u8>) -> (PeerRequests, oneshot::Receiver<PeerReplies>) {
         let (answer, replies) = oneshot::channel();
         (PeerRequests { requests, read: 0, replies: Vec::new(), answer: Some(answer) }, replies)
     }
 
-    /// Answers with this error instead of running the requests.
+    /// Replies with `error` instead of running the requests.
     pub fn refuse(mut self, error: &[u8]) {
         self.replies = error.to_vec();
         self.finish(false);
     }
 
-    /// Reads requests. Returns 0 at the end.
+    /// Copies request bytes into `into` and returns their count, which is 0 once all have been
+    /// read.
     pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
         let rest = &self.requests[self.read..];
         let count = rest.len().min(into.len());
@@ -63,12 +66,13 @@ impl PeerRequests {
         Ok(bytes.len())
     }
 
-    /// Memory of the requests and the replies, in bytes.
+    /// Returns the memory used by the request and reply buffers, in bytes.
     pub(super) fn memory(&self) -> usize {
         self.requests.capacity() + self.replies.capacity()
     }
 
-    /// Whether the other node waits for no replies any more, as its client has left.
+    /// Returns whether the forwarding node has stopped waiting for the replies because its client
+    /// disconnected.
     pub(super) fn is_abandoned(&self) -> bool {
         self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
     }

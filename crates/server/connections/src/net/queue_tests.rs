@@ -1,4 +1,4 @@
-//! Two queues whose batches are completed by hand.
+//! Tests with multiple write queues whose batches are completed manually.
 
 use aryavarth::{Effect, KeyspaceNumber};
 use aryavarth_resp::{Protocol, Reply};
@@ -11,10 +11,10 @@ use aryavarth_write_path::{BatchId, QueueGuard, QueueId, TouchedQueues, WriteQue
 use crate::net::Output;
 
 const KEYSPACE: KeyspaceNumber = KeyspaceNumber::DEFAULT;
-/// Keys of the two queues.
+/// One key for each of the two write queues.
 const KEYS: [&[u8]; 2] = [b"0", b"1"];
 
-/// A connection that writes, and what it may send.
+/// A test connection that stages writes and buffers their replies.
 struct Client<'p>(Output, &'p WriteQueues);
 
 impl<'p> Client<'p> {
@@ -22,7 +22,7 @@ impl<'p> Client<'p> {
         Client(Output::default(), write_queues)
     }
 
-    /// Has it write to the queue and get `text` as the reply.
+    /// Stages a write on the given queue, and appends `text` as a reply that depends on it.
     fn write(&mut self, queue_id: usize, text: &str) -> BatchId {
         let mut guard = QueueGuard::new(self.1);
         let state = guard.lock(self.1.queue_of(KEYS[queue_id]));

@@ -1,4 +1,5 @@
-//! Long messages in the output of a connection. All receivers of a message share its bytes.
+//! Large message payloads that all recipients share, instead of each copying them into its output
+//! buffer. Each part records the buffer offset at which it is to be sent.
 //!
 //! ```text
 //!  bytes of the output:  …*3 $7 message│*3 $7 message│…
@@ -6,33 +7,34 @@
 //! ```
 //!
 //! # Invariants
-//! - Each part follows a byte of the same message. So a part at the beginning of a region belongs to
-//!   the region before.
+//! - Each part is preceded by at least one buffered byte of the same message. A part at the start
+//!   offset of a reply region therefore belongs to the previous region.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 #[derive(Debug)]
 struct Part {
-    /// The position in the bytes of the output that it is in front of.
+    /// The offset in the output buffer at which this part is inserted.
     at: usize,
     bytes: Arc<[u8]>,
-    /// How many of them were sent.
+    /// Number of bytes of this part that have been sent.
     sent: usize,
-    /// The part of its memory that this connection accounts for.
+    /// The share of this part's memory, in bytes, that is charged to this connection.
     memory: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct SharedParts {
     parts: VecDeque<Part>,
-    /// Bytes that are not sent yet.
+    /// Total number of unsent bytes across all parts.
     unsent: usize,
     memory: usize,
 }
 
 impl SharedParts {
-    /// Adds a part behind all others. `receivers` is how many connections share its memory.
+    /// Appends a part to be sent at buffer offset `at`. Its memory is charged in equal shares to
+    /// `receivers` connections.
     pub fn push(&mut self, at: usize, bytes: &Arc<[u8]>, receivers: usize) {
         let memory = bytes.len() / receivers.max(1);
         self.unsent += bytes.len();
@@ -40,19 +42,19 @@ impl SharedParts {
         self.parts.push_back(Part { at, bytes: Arc::clone(bytes), sent: 0, memory });
     }
 
-    /// The position of the first part.
+    /// Returns the output buffer offset of the first part.
     #[inline]
     pub fn first(&self) -> Option<usize> {
         self.parts.front().map(|part| part.at)
     }
 
-    /// The unsent bytes of the first part.
+    /// Returns the unsent bytes of the first part.
     #[inline]
     pub fn front(&self) -> &[u8] {
         self.parts.front().map_or(&[][..], |part| &part.bytes[part.sent..])
     }
 
-    /// Records that so many bytes of the first part were sent.
+    /// Marks `bytes` bytes of the first part as sent, and removes the part once it is fully sent.
     pub fn sent(&mut self, bytes: usize) {
         let Some(part) = self.parts.front_mut() else { return };
         part.sent += bytes;
@@ -63,7 +65,7 @@ impl SharedParts {
         }
     }
 
-    /// Drops the parts behind a position.
+    /// Drops the parts located after buffer offset `start`.
     pub fn truncate(&mut self, start: usize) {
         while let Some(part) = self.parts.back().filter(|part| part.at > start) {
             self.unsent -= part.bytes.len() - part.sent;
@@ -72,14 +74,14 @@ impl SharedParts {
         }
     }
 
-    /// Moves the parts behind a position.
+    /// Remaps the offset of each part located after `behind`, using the function `new`.
     pub fn shift(&mut self, behind: usize, new: impl Fn(usize) -> usize) {
         for part in self.parts.iter_mut().filter(|part| part.at > behind) {
             part.at = new(part.at);
         }
     }
 
-    /// Moves all parts, as so many bytes before them were dropped.
+    /// Adjusts all offsets after `bytes` bytes were removed from the front of the output buffer.
     pub fn drop_front(&mut self, bytes: usize) {
         self.parts.iter_mut().for_each(|part| part.at -= bytes);
     }
@@ -89,7 +91,7 @@ impl SharedParts {
         self.parts.is_empty()
     }
 
-    /// Bytes that are not sent yet.
+    /// Returns the total number of unsent bytes across all parts.
     pub fn unsent(&self) -> usize {
         self.unsent
     }

@@ -1,4 +1,4 @@
-//! The source and the destination of a connection's bytes.
+//! A common interface to the transports that a connection can use.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -13,48 +13,49 @@ use super::tunnel::Tunnel;
 #[cfg(feature = "simulated-cluster")]
 use super::wire::Wire;
 
-/// A connection's socket. Never blocks.
+/// The non-blocking transport of a connection.
 pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsSocket>),
-    /// Requests that another node forwards.
+    /// Requests forwarded by another node.
     PeerRequests(Box<PeerRequests>),
-    /// A connection that a follower passes on.
+    /// A client connection tunneled through a follower.
     Tunnel(Tunnel),
     /// A client in a simulation.
     #[cfg(feature = "simulated-cluster")]
     Wire(Wire),
 }
 
-/// What a short read says about further bytes.
+/// Whether a read that does not fill its buffer means that the socket has been drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortRead {
-    /// There are none until the next event.
+    /// No more bytes are available until the next readiness event.
     Drained,
     MayHaveMore,
 }
 
-/// The event of a socket whose peer has closed its side.
+/// The `poll` event that indicates that the peer has closed its end of the connection.
 #[cfg(target_os = "linux")]
 const PEER_LEFT: libc::c_short = libc::POLLRDHUP;
 #[cfg(not(target_os = "linux"))]
 const PEER_LEFT: libc::c_short = libc::POLLHUP;
 
-/// Whether the peer of a socket has closed its side. The socket may belong to another thread, which
-/// has not received the event yet. False for -1.
+/// Returns whether the peer has closed its end of the socket `fd`, or `false` if `fd` is -1. This
+/// works from any thread, even before the owning worker has seen the event.
 pub fn has_peer_left(fd: RawFd) -> bool {
     let mut socket = libc::pollfd { fd, events: PEER_LEFT, revents: 0 };
-    // SAFETY: the pointer is valid for one `pollfd`. A descriptor that is not open is no error.
+    // SAFETY: The pointer is valid for one `pollfd`, and `poll` tolerates descriptors that are not
+    // open.
     let events = unsafe { libc::poll(&raw mut socket, 1, 0) };
     events > 0 && socket.revents & (PEER_LEFT | libc::POLLHUP | libc::POLLERR) != 0
 }
 
 impl Socket {
-    /// Reads available bytes.
+    /// Reads the available bytes into `into`.
     ///
     /// # Errors
-    /// `WouldBlock` if there are none.
+    /// Returns `WouldBlock` if no bytes are available.
     #[inline]
     pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
@@ -78,10 +79,10 @@ impl Socket {
         }
     }
 
-    /// Sends bytes. Returns how many were accepted.
+    /// Writes bytes to the socket and returns how many were accepted.
     ///
     /// # Errors
-    /// `WouldBlock` if none were.
+    /// Returns `WouldBlock` if the socket cannot accept any bytes.
     #[inline]
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
@@ -95,7 +96,7 @@ impl Socket {
         }
     }
 
-    /// Sends bytes that the socket has buffered itself. Returns whether that buffer is empty.
+    /// Sends the socket's internally buffered output, and returns whether all of it was sent.
     #[inline]
     pub fn flush(&mut self) -> io::Result<bool> {
         match self {
@@ -113,7 +114,8 @@ impl Socket {
         matches!(self, Socket::Tls(stream) if stream.is_handshaking())
     }
 
-    /// Whether the socket has buffered bytes itself; `None` if it never does.
+    /// Returns whether the socket has internally buffered output, or `None` for transports that
+    /// never buffer.
     #[inline]
     pub fn holds_back(&self) -> Option<bool> {
         match self {
@@ -124,24 +126,28 @@ impl Socket {
         }
     }
 
-    /// Whether the operating system has accepted bytes that it has not sent yet. Only Linux says so.
+    /// Returns whether the kernel's send buffer contains unsent bytes. Always returns `false` on
+    /// platforms other than Linux.
     pub fn has_unsent_bytes(&self) -> bool {
         #[cfg(target_os = "linux")]
         if matches!(self, Socket::Tcp(_) | Socket::Tls(_)) {
             let mut bytes: libc::c_int = 0;
-            // SAFETY: this request writes one `c_int`, and the pointer is valid for that.
+            // SAFETY: `SIOCOUTQNSD` writes a single `c_int`, and the pointer is valid for that
+            // write.
             unsafe { libc::ioctl(self.fd(), libc::SIOCOUTQNSD as _, &raw mut bytes) };
             return bytes > 0;
         }
         false
     }
 
-    /// Whether another node has forwarded the requests, and waits for no replies any more.
+    /// Returns whether the requests were forwarded by a node that has stopped waiting for their
+    /// replies.
     pub fn is_abandoned(&self) -> bool {
         matches!(self, Socket::PeerRequests(peer_requests) if peer_requests.is_abandoned())
     }
 
-    /// Memory of requests and replies that no network has, in bytes.
+    /// Returns the memory, in bytes, that forwarded requests or a tunnel hold in this process.
+    /// Network sockets report 0.
     #[inline]
     pub fn memory(&self) -> usize {
         match self {
@@ -151,39 +157,39 @@ impl Socket {
         }
     }
 
-    /// Called after the last request was answered. `may_retry` is whether the requests had no
-    /// effect and may be sent again.
+    /// Returns the replies to the forwarding node, if any, after the last request has been
+    /// answered. `may_retry` indicates that the requests had no effect and are safe to retry.
     pub fn finish(&mut self, may_retry: bool) {
         if let Socket::PeerRequests(peer_requests) = self {
             peer_requests.finish(may_retry);
         }
     }
 
-    /// Sends the closing message of TLS.
+    /// Sends `close_notify` if this is a TLS connection.
     pub fn close(&mut self) {
         if let Socket::Tls(stream) = self {
             stream.close();
         }
     }
 
-    /// Reports events under `token`.
+    /// Registers the socket for read and write readiness events under `token`.
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         let interest = Interest::READABLE | Interest::WRITABLE;
         match self {
             Socket::Tcp(stream) => stream.register(registry, token, interest),
             Socket::Unix(stream) => stream.register(registry, token, interest),
             Socket::Tls(stream) => stream.tcp().register(registry, token, interest),
-            // All requests are in memory.
+            // Forwarded requests are already in memory, so no readiness events are needed.
             Socket::PeerRequests(_) => Ok(()),
-            // Its link wakes the worker.
+            // A tunnel needs no registration because its link wakes the worker.
             Socket::Tunnel(_) => Ok(()),
-            // The worker polls it.
+            // The worker polls simulated connections directly.
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => Ok(()),
         }
     }
 
-    /// The file descriptor; -1 if there is none.
+    /// Returns the socket's file descriptor, or -1 if it has none.
     pub fn fd(&self) -> RawFd {
         match self {
             Socket::Tcp(stream) => stream.as_raw_fd(),

@@ -1,4 +1,4 @@
-//! TLS 1.2 and 1.3 over a socket that does not block.
+//! TLS 1.2 and 1.3 over a non-blocking TCP socket.
 //!
 //! ```text
 //!  tcp ── read ──▶ session ─▶ decrypted bytes        events are edge-triggered, so reading and
@@ -6,9 +6,9 @@
 //! ```
 //!
 //! # Invariants
-//! - If the session has unsent bytes, the last write to tcp would have blocked. So an event follows
-//!   when tcp accepts more.
-//! - A read that is not full has drained tcp, or has failed. The next read reports the failure.
+//! - If the TLS session has unsent bytes, the last TCP write returned `WouldBlock`, which
+//!   guarantees a readiness event once the socket can accept more.
+//! - A short read has either drained the TCP socket or hit an error, which the next read reports.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -17,23 +17,24 @@ use std::sync::Arc;
 use mio::net::TcpStream;
 use rustls::{ServerConfig, ServerConnection};
 
-/// Maximum number of encrypted bytes that wait here. Further bytes stay in the connection's output.
+/// Maximum number of encrypted bytes buffered in the TLS session. Any further data stays in the
+/// connection's output buffer.
 const MAX_UNSENT: usize = 64 << 10;
-/// Maximum number of reads from tcp at once, so that other connections are served, too.
+/// Maximum number of TCP reads per call, so that one client cannot starve other connections.
 const MAX_READS: usize = 256;
 
 pub struct TlsSocket {
     tcp: TcpStream,
     session: ServerConnection,
-    /// An error to report after the bytes that were read before it.
+    /// A deferred error, which is reported after the bytes that were read before it occurred.
     failure: Option<io::Error>,
 }
 
 impl TlsSocket {
-    /// Expects a handshake on `tcp`.
+    /// Starts a server-side TLS session that waits for the client's handshake on `tcp`.
     ///
     /// # Errors
-    /// If the configuration is invalid.
+    /// Fails if the TLS configuration is invalid.
     pub fn new(tcp: TcpStream, config: Arc<ServerConfig>) -> io::Result<TlsSocket> {
         let mut session = ServerConnection::new(config).map_err(io::Error::other)?;
         session.set_buffer_limit(Some(MAX_UNSENT));
@@ -48,16 +49,17 @@ impl TlsSocket {
         self.session.is_handshaking()
     }
 
-    /// Whether encrypted bytes wait until tcp accepts them.
+    /// Returns whether encrypted bytes are waiting to be written to the TCP socket.
     pub fn holds_back(&self) -> bool {
         self.session.wants_write()
     }
 
-    /// Reads decrypted bytes, and answers TLS messages of the client.
+    /// Reads decrypted bytes, and responds to any TLS protocol messages from the client.
     ///
     /// # Errors
-    /// `WouldBlock`; `Interrupted` if there may be more, but other connections come first;
-    /// `InvalidData` if the client does not speak TLS or has no valid certificate.
+    /// Returns `WouldBlock` if no data is available, and `Interrupted` if more may be available but
+    /// other connections should be served first. Returns `InvalidData` if the client does not speak
+    /// TLS or lacks a valid certificate.
     pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -70,8 +72,8 @@ impl TlsSocket {
                     have += bytes;
                     continue;
                 }
-                // The client left without a closing message. A truncated request is still detected:
-                // requests contain their length.
+                // The client disconnected without `close_notify`. Treating this as EOF is safe
+                // because requests are length-prefixed, so truncation is still detected.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(have),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return self.later(have, error),
@@ -83,19 +85,21 @@ impl TlsSocket {
         self.later(have, io::ErrorKind::Interrupted.into())
     }
 
-    /// Returns the bytes that were read, and keeps the error for the next call.
+    /// Returns the count of bytes already read and defers `error` to the next call. If nothing was
+    /// read, returns the error immediately.
     fn later(&mut self, have: usize, error: io::Error) -> io::Result<usize> {
         if have == 0 {
             return Err(error);
         }
-        // The next read finds these two out by itself.
+        // `WouldBlock` and `Interrupted` need not be saved, because the next read detects them
+        // again.
         if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
             self.failure = Some(error);
         }
         Ok(have)
     }
 
-    /// Reads from tcp into the session.
+    /// Reads encrypted bytes from the TCP socket and processes them in the TLS session.
     fn receive(&mut self) -> io::Result<()> {
         self.session.read_tls(&mut self.tcp)?;
         let processed = self.session.process_new_packets();
@@ -105,13 +109,14 @@ impl TlsSocket {
         sent.map(drop)
     }
 
-    /// Encrypts and sends bytes.
+    /// Encrypts and sends bytes, returning how many were accepted.
     ///
     /// # Errors
-    /// `WouldBlock` if no more are accepted.
+    /// Returns `WouldBlock` if no bytes can be accepted yet.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Buffered bytes go first. If tcp does not accept them, an event follows. A full session
-        // alone must not cause `WouldBlock`: no event would follow.
+        // Flush buffered bytes first. If the TCP socket blocks, a readiness event will follow. A
+        // full TLS buffer alone must not cause `WouldBlock`, because no event would ever wake the
+        // connection.
         if self.session.is_handshaking() || !self.send()? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -135,7 +140,7 @@ impl TlsSocket {
 
     pub fn close(&mut self) {
         self.session.send_close_notify();
-        // The client may have left.
+        // Ignore errors, because the client may already have disconnected.
         let _ = self.send();
     }
 }

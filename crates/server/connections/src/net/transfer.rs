@@ -1,14 +1,15 @@
-//! A long text, such as a snapshot, on its way to a client.
+//! Streams a large payload, such as a snapshot, to a client in chunks.
 
 use std::sync::mpsc::{Receiver, TryRecvError};
 
-/// Pieces that another thread prepares. If it is dropped, the thread ends.
+/// Receives the chunks that a background thread produces. Dropping the transfer makes that thread
+/// exit.
 pub struct Transfer(Receiver<Vec<u8>>);
 
-/// The next piece of a transfer.
+/// The result of polling a transfer for its next chunk.
 pub enum Next {
     Piece(Vec<u8>),
-    /// The worker gets a message when there is one.
+    /// No chunk is ready yet. The worker is notified when one is.
     Later,
     End,
 }

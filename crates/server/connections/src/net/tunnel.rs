@@ -1,5 +1,9 @@
-//! Tunnels: connections that a follower of a replicated server passes to the leader, as bytes. One
-//! link between the two nodes carries all of them.
+//! Tunnels, through which a follower of a replicated server relays client connections to the leader
+//! as raw bytes.
+//!
+//! All tunnels between two nodes are multiplexed over a single link. To keep a slow client from
+//! stalling that link, each tunnel has its own credit-based flow control: the writer stops when its
+//! window is full, and resumes when the reader reports that it has consumed some of the data.
 //!
 //! ```text
 //!            follower                                      leader
@@ -7,11 +11,14 @@
 //!  client ═ connection ─ Tunnel ─┴ Link ═ frames ═ Link ┴─ Tunnel
 //! ```
 //!
-//! The server's `proxy/replicated` moves the frames between the nodes.
+//! This module only produces and consumes frames. The server's `proxy/replicated` module carries
+//! them between the nodes.
 //!
 //! # Invariants
-//! - Bytes arrive in order and at most once. Nothing is sent again: if a link fails, its tunnels end.
-//! - Each direction of a tunnel has at most `WINDOW` unread bytes. So a slow client delays no other.
+//! - Bytes arrive in order and at most once. Nothing is retransmitted, so all of a link's tunnels
+//!   close if it fails.
+//! - Each direction of a tunnel has at most `WINDOW` unread bytes, so a slow client cannot delay
+//!   others.
 
 mod frames;
 #[cfg(test)]
@@ -28,14 +35,15 @@ use self::frames::{Frame, TunnelId};
 use super::transfer::Next;
 use crate::clients::{Client, ClientId};
 
-/// Maximum number of bytes that were written to a tunnel and not read at its other end.
+/// The flow control window: the maximum number of bytes written to a tunnel but not yet read at its
+/// other end.
 const WINDOW: usize = 256 << 10;
-/// Bytes that are read before the writer gets credit for them.
+/// Number of bytes that a reader consumes before it returns flow control credit to the writer.
 const CREDITED_FROM: usize = WINDOW / 4;
-/// Length from which a message takes no further frames.
+/// Size in bytes at which an outgoing message is full, so that further frames start a new one.
 const MESSAGE: usize = 1 << 20;
 
-/// One node's end of a link.
+/// One end of the link that multiplexes all tunnels between two nodes.
 #[derive(Debug, Default)]
 pub struct Link {
     state: Mutex<LinkState>,
@@ -46,19 +54,19 @@ pub struct Link {
 struct LinkState {
     tunnels: BTreeMap<TunnelId, TunnelState>,
     newest: TunnelId,
-    /// Messages of frames for the other node.
+    /// Messages waiting to be sent to the other node, each containing one or more frames.
     outgoing: VecDeque<Vec<u8>>,
     is_closed: bool,
 }
 
 #[derive(Debug, Default)]
 struct TunnelState {
-    /// `None` until a worker serves the tunnel.
+    /// The connection that uses the tunnel, or `None` until a worker has adopted it.
     owner: Option<Owner>,
     received: VecDeque<u8>,
-    /// Bytes that were read, and for which the other end has no credit yet.
+    /// Number of bytes read locally for which no credit has been sent to the other end yet.
     uncredited: usize,
-    /// Bytes that were written, and for which this end has no credit yet.
+    /// Number of bytes written for which the other end has not returned credit yet.
     in_flight: usize,
     other_end: OtherEnd,
 }
@@ -67,7 +75,7 @@ struct TunnelState {
 enum OtherEnd {
     #[default]
     Open,
-    /// It writes no more.
+    /// The other end has finished writing, but can still read.
     Finished,
     Closed,
 }
@@ -85,12 +93,12 @@ impl Owner {
     }
 }
 
-/// The result of a message.
+/// The work that results from processing an incoming link message.
 #[derive(Debug, Default)]
 pub struct Received {
     /// New tunnels, each with the state of its client's session.
     pub opened: Vec<(Tunnel, Vec<u8>)>,
-    /// The connections that can continue.
+    /// The connections to wake because their tunnels received a frame.
     pub ready: Vec<Owner>,
 }
 
@@ -103,7 +111,8 @@ pub struct Tunnel {
 }
 
 impl Link {
-    /// Opens a tunnel for a client, whose session has this state.
+    /// Opens a tunnel for a client and sends its encoded `session` state to the other node. Returns
+    /// `None` if the link is closed.
     pub fn open(self: &Arc<Link>, owner: Owner, session: &[u8]) -> Option<Tunnel> {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -116,7 +125,8 @@ impl Link {
         Some(Tunnel { link: Arc::clone(self), id, is_finished: false })
     }
 
-    /// Waits for the next message for the other node. `None` if the link is closed.
+    /// Waits for the next message to send to the other node. Returns `None` once the link is
+    /// closed.
     pub async fn next_message(&self) -> Option<Vec<u8>> {
         while !self.is_closed() {
             if let Some(message) = self.state.lock().outgoing.pop_front() {
@@ -127,9 +137,11 @@ impl Link {
         None
     }
 
-    /// Handles a message of the other node. `None` if it is malformed, or the link is closed.
+    /// Processes a message from the other node. Returns `None` if the message is malformed or the
+    /// link is closed.
     pub fn receive(self: &Arc<Link>, mut message: &[u8]) -> Option<Received> {
-        // Declared before the lock is taken: a tunnel takes the lock when it is dropped.
+        // Declare this before the lock guard so that it is dropped after it, because dropping a
+        // tunnel takes the same lock.
         let mut received = Received::default();
         let mut state = self.state.lock();
         if state.is_closed {
@@ -151,7 +163,8 @@ impl Link {
         Some(received)
     }
 
-    /// Ends all tunnels. Returns their connections, which have to notice that.
+    /// Closes the link and all its tunnels. Returns the tunnels' connections, which the caller must
+    /// wake.
     pub fn close(&self) -> Vec<Owner> {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -161,7 +174,7 @@ impl Link {
         state.tunnels.values().filter_map(|tunnel| tunnel.owner).collect()
     }
 
-    /// Whether the other node may still write to one of the tunnels.
+    /// Returns whether the other node may still write to any of the tunnels.
     pub fn expects_bytes(&self) -> bool {
         self.state.lock().tunnels.values().any(|tunnel| tunnel.other_end == OtherEnd::Open)
     }
@@ -187,7 +200,8 @@ impl Link {
 }
 
 impl TunnelState {
-    /// `None` if the other end has exceeded its window.
+    /// Applies an incoming frame. Returns `None` on a protocol violation, such as exceeding the
+    /// flow control window.
     fn receive(&mut self, frame: Frame<'_>) -> Option<()> {
         match frame {
             Frame::Data(bytes) if self.received.len() + bytes.len() <= WINDOW => {
@@ -217,15 +231,15 @@ impl Tunnel {
         result
     }
 
-    /// Names the connection to wake when the tunnel can be read or written.
+    /// Sets the connection to wake when the tunnel becomes readable or writable.
     pub fn set_owner(&self, owner: Owner) {
         self.with(|tunnel| (tunnel.owner = Some(owner), None));
     }
 
-    /// Reads available bytes. Returns 0 at the end.
+    /// Reads the available bytes into `into`. Returns 0 at end of stream.
     ///
     /// # Errors
-    /// `WouldBlock` if there are none.
+    /// Returns `WouldBlock` if no bytes are available yet.
     pub fn read(&self, into: &mut [u8]) -> io::Result<usize> {
         self.with(|tunnel| {
             if tunnel.received.is_empty() && tunnel.other_end == OtherEnd::Open {
@@ -254,15 +268,15 @@ impl Tunnel {
         })
     }
 
-    /// Number of bytes that can be written now.
+    /// Returns the number of bytes that can be written without exceeding the flow control window.
     pub fn room(&self) -> usize {
         self.with(|tunnel| (WINDOW - tunnel.in_flight, None))
     }
 
-    /// Sends bytes. Returns how many were accepted.
+    /// Writes bytes to the tunnel and returns how many were accepted.
     ///
     /// # Errors
-    /// `WouldBlock` if none were, `BrokenPipe` if the other end is closed.
+    /// Returns `WouldBlock` if the window is full, or `BrokenPipe` if the other end is closed.
     pub fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.with(|tunnel| {
             let count = bytes.len().min(WINDOW - tunnel.in_flight);
@@ -284,12 +298,13 @@ impl Tunnel {
         }
     }
 
-    /// Whether the other end writes no more. Some of its bytes may be unread.
+    /// Returns whether the other end has finished writing. Some of its bytes may still be unread.
     pub fn has_peer_finished(&self) -> bool {
         self.with(|tunnel| (tunnel.other_end != OtherEnd::Open, None))
     }
 
-    /// Memory of the bytes that wait on this node, at most.
+    /// Returns an upper estimate of the memory, in bytes, used by the tunnel's buffered data on
+    /// this node.
     pub fn memory(&self) -> usize {
         self.with(|tunnel| {
             (tunnel.received.capacity() + tunnel.in_flight.saturating_sub(CREDITED_FROM), None)

@@ -1,7 +1,8 @@
-//! The requests of a connection whose clients wait for a reply, so that the wait can be measured.
+//! Tracks a connection's unanswered requests in order to measure the latency that the client
+//! observes.
 //!
-//! Requests that were read together and depend on the same batch wait equally long, so they are
-//! counted together: a pipeline costs one entry, not one for each request.
+//! Requests that were read together and depend on the same batch have the same latency, so they
+//! share an entry. A pipeline therefore costs one entry rather than one per request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,33 +11,33 @@ use aryavarth_resp::OwnedRequest;
 
 use crate::stats::{Awaited, Kind};
 
-/// Maximum number of writes of a connection that are kept for `SLOWLOG` until they are committed.
+/// Maximum number of uncommitted writes per connection that are kept as `SLOWLOG` candidates.
 const MAX_KEPT: usize = 128;
 
-/// Requests that were read together and that wait for the same region of the output.
+/// A group of requests that were read together and whose replies are released together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answered {
     /// The number of regions that must be released before the replies may be sent.
     due: u64,
-    /// When the requests were read, by the monotonic clock.
+    /// The monotonic time at which the requests were read from the socket.
     pub read_at: Duration,
-    /// Number of requests that read.
+    /// Number of read-only requests in the group.
     pub reads: u32,
     /// Number of requests that may write.
     pub writes: u32,
 }
 
-/// A write that `SLOWLOG` shows if its client waits for too long.
+/// A write that is added to `SLOWLOG` if its reply takes too long.
 #[derive(Debug)]
 pub struct KeptWrite {
     due: u64,
-    /// When it was read, by the monotonic clock.
+    /// The monotonic time at which the request was read from the socket.
     pub read_at: Duration,
-    /// Its words, as `SLOWLOG` shows them.
+    /// The command's arguments, in the form shown by `SLOWLOG`.
     pub words: OwnedRequest,
 }
 
-/// The requests whose clients wait, oldest first.
+/// The requests whose replies have not been released yet, oldest first.
 #[derive(Debug, Default)]
 pub struct Waits {
     requests: VecDeque<Answered>,
@@ -44,7 +45,7 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Adds a request whose reply may be sent after `due` regions were released.
+    /// Adds a request whose reply can be sent once `due` output regions have been released.
     #[inline]
     pub fn add(&mut self, Awaited { kind, read_at }: Awaited, due: u64) {
         let (reads, writes) = match kind {
@@ -60,8 +61,8 @@ impl Waits {
         }
     }
 
-    /// Keeps the words of a write. Of the writes that wait together, only the first is kept, and those whose
-    /// evaluation was slow.
+    /// Saves a write's arguments for the slow log. Among writes that wait together, only the first
+    /// and those that were slow to execute are saved.
     #[inline(always)]
     pub fn keep(
         &mut self,
@@ -77,21 +78,23 @@ impl Waits {
         }
     }
 
-    /// The next requests whose replies may be sent, now that `released` regions were released.
+    /// Removes and returns the oldest group of requests if its replies can be sent, given that
+    /// `released` output regions have been released.
     #[inline]
     pub fn next_answered(&mut self, released: u64) -> Option<Answered> {
         let is_due = self.requests.front()?.due <= released;
         if is_due { self.requests.pop_front() } else { None }
     }
 
-    /// The next of the writes that were kept, likewise.
+    /// Removes and returns the oldest slow log candidate if its reply can be sent, given that
+    /// `released` output regions have been released.
     #[inline]
     pub fn next_write(&mut self, released: u64) -> Option<KeptWrite> {
         let is_due = self.writes.front()?.due <= released;
         if is_due { self.writes.pop_front() } else { None }
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the heap memory used to track the requests, in bytes.
     #[inline]
     pub fn memory(&self) -> usize {
         let words: usize = self.writes.iter().map(|write| write.words.memory()).sum();
@@ -100,7 +103,7 @@ impl Waits {
             + words
     }
 
-    /// Frees the memory of a client that has become silent.
+    /// Frees the queues of an idle client if they are empty.
     pub fn shrink(&mut self) {
         if self.requests.is_empty() && self.writes.is_empty() {
             *self = Waits::default();

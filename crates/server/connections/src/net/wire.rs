@@ -1,11 +1,11 @@
-//! A connection in memory, between a worker and a client of a simulation.
+//! An in-memory connection between a worker and a simulated client.
 //!
 //! ```text
 //!  ClientEnd ── requests ──▶ Wire, the worker's socket; wakes the worker
 //!            ◀── replies ───
 //! ```
 //!
-//! Dropping either end closes the connection. Bytes sent before can still be read.
+//! Dropping either end closes the connection, but bytes that were already sent can still be read.
 
 use std::io;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The worker's end.
+/// The worker's end of a simulated connection.
 #[derive(Debug)]
 pub struct Wire(Arc<Shared>);
 
-/// The client's end.
+/// The client's end of a simulated connection.
 #[derive(Debug)]
 pub struct ClientEnd(Arc<Shared>);
 
@@ -43,7 +43,8 @@ impl Shared {
 }
 
 impl Wire {
-    /// A connection to the worker that `worker` wakes.
+    /// Creates both ends of a connection. `worker` is notified when the client sends data or
+    /// disconnects.
     pub fn new(worker: Arc<Notify>) -> (Wire, ClientEnd) {
         let state = Mutex::default();
         let client = Notify::new();
@@ -51,7 +52,7 @@ impl Wire {
         (Wire(Arc::clone(&shared)), ClientEnd(shared))
     }
 
-    /// Whether a read returns bytes or the end.
+    /// Returns whether a read would return data or end of stream rather than `WouldBlock`.
     pub fn is_readable(&self) -> bool {
         let state = self.0.state();
         !state.requests.is_empty() || state.client_left
@@ -87,7 +88,7 @@ impl Drop for Wire {
 }
 
 impl ClientEnd {
-    /// Whether the worker has closed it.
+    /// Returns whether the worker has closed the connection.
     pub fn is_closed(&self) -> bool {
         self.0.state().worker_left
     }
@@ -98,7 +99,7 @@ impl ClientEnd {
         self.0.worker.notify_one();
     }
 
-    /// Waits for bytes; `None` if the connection is closed.
+    /// Waits for reply bytes. Returns `None` once the connection is closed and drained.
     pub async fn receive(&self) -> Option<Vec<u8>> {
         loop {
             {

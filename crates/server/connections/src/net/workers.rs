@@ -1,4 +1,4 @@
-//! All workers of a server, as other threads reach them.
+//! Handles to all of a server's workers, for use by other threads.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,14 +9,16 @@ use crate::clients::{Client, UnblockReply};
 pub struct Workers(OnceLock<Vec<Arc<WorkerHandle>>>);
 
 impl Workers {
-    /// Empty until the workers have started.
+    /// Returns the handles of all workers, or an empty slice if they have not started yet.
     #[inline]
     pub fn all(&self) -> &[Arc<WorkerHandle>] {
         self.0.get().map_or(&[], Vec::as_slice)
     }
 
+    /// Registers the workers at startup.
+    ///
     /// # Panics
-    /// If the workers are set already.
+    /// Panics if called more than once.
     pub fn set(&self, workers: Vec<Arc<WorkerHandle>>) {
         self.0.set(workers).ok().expect("workers are started once");
     }
@@ -34,7 +36,7 @@ impl Workers {
         }
     }
 
-    /// Ends the wait of a client for keys. Returns whether it was waiting.
+    /// Unblocks a client that is blocked on keys, and returns whether it was blocked.
     pub fn unblock(&self, client: &Client, reply: UnblockReply) -> bool {
         let was_blocked = client.blocked.end();
         if was_blocked && let Some(worker) = self.all().get(client.worker) {

@@ -1,16 +1,19 @@
-//! The keys that expire soon, so that clients are notified of each in time.
+//! Tracks the keys that expire soon, so that clients can be notified promptly.
+//!
+//! The store only notices that a key has expired when it reads the record, which may be much later.
+//! While expiration notifications are needed, this module therefore maintains a table of the keys
+//! that expire within the next few minutes. Periodic scans fill the table, and committed writes
+//! keep it up to date.
 //!
 //! ```text
 //!  a scan of all keys ─┐
 //!  committed writes ───┴─▶ keys by deadline, for the next minutes ─ every 100 ms ─▶ expired
 //! ```
 //!
-//! The store itself only finds out that a key has expired when it reads its record, which may be
-//! much later. This table exists only while somebody wants to know.
-//!
-//! If clients want to know of expired fields, the table also contains the small hashes with such
-//! fields, whatever their deadlines: only a scan that reads every small hash finds them, so there is
-//! one at the beginning. The sweep of `data` notifies clients of the fields of large hashes.
+//! If notifications for hash fields are needed, the table also contains every small hash with
+//! expiring fields, however distant their deadlines. Finding them requires reading every small
+//! hash, so an initial scan does that. Expired fields of large hashes are reported by the keyspace
+//! layer's sweep instead.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -27,51 +30,53 @@ use parking_lot::Mutex;
 
 use super::expiry::{Expired, Expiry, has_expired_fields};
 
-/// How far ahead deadlines are known after a scan, in milliseconds.
+/// How far into the future a scan collects expiration times, in milliseconds.
 const HORIZON: u64 = 600_000;
-/// How far ahead they must be known. Otherwise the next scan begins.
+/// A new scan starts when the table covers fewer than this many milliseconds into the future.
 const LEAST_KNOWN: u64 = 60_000;
 /// Maximum number of keys in the table. Those that expire last are left to the next scan.
 const MAX_KEYS: usize = 1 << 20;
-/// Keys of one step of a scan.
+/// Number of keys examined in each step of a scan.
 const STEP: usize = 1 << 12;
 
 #[derive(Default)]
 pub struct Deadlines {
     is_on: AtomicBool,
-    /// Whether the table contains fields of small hashes.
+    /// Whether the table also tracks the expiring fields of small hashes.
     has_fields: AtomicBool,
     table: Mutex<Table>,
 }
 
 /// A key with its keyspace.
 pub type KeyOfKeyspace = (KeyspaceNumber, Box<[u8]>);
-/// A key that has expired, or whose fields have.
+/// A key, together with whether the key itself or some of its fields expired.
 pub type ExpiredKey = (KeyOfKeyspace, Expired);
 
 #[derive(Default)]
 struct Table {
     by_key: BTreeMap<KeyspaceNumber, HashMap<Arc<[u8]>, Expiry>>,
-    /// The next moment of each key.
+    /// The tracked keys, ordered by their next expiration time.
     by_time: BTreeSet<(UnixMillis, KeyspaceNumber, Arc<[u8]>)>,
-    /// Keys with a later deadline are not in the table, except for hashes with fields that expire.
+    /// The time up to which the table is complete. Keys that expire later are omitted, except for
+    /// hashes with expiring fields.
     known_until: UnixMillis,
-    /// Whether the keys that were written before the table began are unknown.
+    /// Whether a scan is needed to find the keys written before the table was last reset.
     needs_scan: bool,
-    /// Whether hashes with fields that expire may be missing.
+    /// Whether the table may be missing some hashes with expiring fields.
     misses_fields: bool,
     is_scanning: bool,
-    /// Number of restarts. What an older scan finds is outdated.
+    /// Number of times the table has been reset, used to discard the results of a scan that started
+    /// before a reset.
     restarts: u64,
-    /// While a step of the scan runs: keys that were written meanwhile. What the step finds of them
-    /// may be outdated.
+    /// The keys written while the current scan step is running, for which the step's results may be
+    /// stale. `None` between steps.
     written: Option<HashSet<KeyOfKeyspace>>,
 }
 
-/// What a scan has to find.
+/// The parameters of a scan for upcoming expirations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOrder {
-    /// The latest deadline.
+    /// The latest expiration time that the scan collects.
     until: UnixMillis,
     restarts: u64,
     /// Whether to read every small hash, to find those with fields that expire.
@@ -112,7 +117,8 @@ impl Deadlines {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// `fields` is whether the fields of small hashes matter, too.
+    /// Turns expiration tracking on or off. `fields` selects whether the fields of small hashes are
+    /// tracked as well.
     pub fn switch(&self, on: bool, fields: bool, now: UnixMillis) {
         let has_other_fields = self.has_fields.swap(fields, Ordering::Relaxed) != fields;
         if self.is_on.swap(on, Ordering::Relaxed) != on || has_other_fields {
@@ -120,12 +126,13 @@ impl Deadlines {
         }
     }
 
-    /// `now`, after which fields matter. `None` if they do not matter at all.
+    /// Returns `now` as the time after which field expirations are tracked, or `None` if field
+    /// tracking is off.
     fn fields_after(&self, now: UnixMillis) -> Option<UnixMillis> {
         self.has_fields.load(Ordering::Relaxed).then_some(now)
     }
 
-    /// Forgets all keys. The next scan begins soon.
+    /// Clears the table and schedules a new scan.
     pub fn restart(&self, now: UnixMillis) {
         let mut table = self.table.lock();
         *table = Table {
@@ -138,7 +145,8 @@ impl Deadlines {
         };
     }
 
-    /// Records the deadlines of committed writes. Returns the keys that had expired before.
+    /// Updates the table from a committed batch. Returns the written keys whose previous expiration
+    /// time had passed without being reported.
     pub fn note(&self, batch: &WriteBatch, now: UnixMillis) -> Vec<ExpiredKey> {
         let fields_after = self.fields_after(now);
         let mut table = self.table.lock();
@@ -160,8 +168,8 @@ impl Deadlines {
         expired
     }
 
-    /// Takes up to `most` keys that have expired by now. Hashes whose fields have expired remain for
-    /// later fields.
+    /// Takes up to `most` keys that have expired by `now`. A hash stays in the table if it has
+    /// other fields that expire later.
     pub fn take_expired(&self, now: UnixMillis, most: usize) -> Vec<ExpiredKey> {
         let mut table = self.table.lock();
         let mut expired = Vec::new();
@@ -179,7 +187,7 @@ impl Deadlines {
         expired
     }
 
-    /// Whether keys may be missing until a scan has ended.
+    /// Returns whether the table may be incomplete because a scan is pending or running.
     pub fn awaits_scan(&self) -> bool {
         let table = self.table.lock();
         self.is_on() && (table.needs_scan || table.is_scanning)
@@ -203,7 +211,7 @@ impl Deadlines {
         self.table.lock().written = Some(HashSet::new());
     }
 
-    /// Adds what a step has found.
+    /// Adds the results of a scan step to the table, skipping keys that were written concurrently.
     fn end_step(&self, order: ScanOrder, found: Vec<(KeyOfKeyspace, Expiry)>) {
         let mut table = self.table.lock();
         let written = table.written.take().unwrap_or_default();
@@ -221,8 +229,8 @@ impl Deadlines {
         self.table.lock().is_scanning = false;
     }
 
-    /// Looks for keys that expire soon, among those that `is_covered` chooses. `late` gets the small
-    /// hashes with fields that have expired already.
+    /// Scans for keys that expire soon, considering only those accepted by `is_covered`. Calls
+    /// `late` for each small hash with fields that have already expired.
     pub fn scan(
         &self,
         (store, databases): (&KvStore, &Databases),
@@ -235,7 +243,8 @@ impl Deadlines {
             let mut position = may_find.then_some(ScanPosition::START);
             while let Some(at) = position.filter(|_| self.is_on()) {
                 self.begin_step();
-                // The table may already have published the events of earlier fields.
+                // Use the current time for each step, because events for fields that expired
+                // earlier may already have been published.
                 let fields_after = self.fields_after(store.now());
                 let (found, next) = find(keyspace, (at, order), fields_after, &is_covered, &late);
                 self.end_step(order, found);
@@ -246,7 +255,8 @@ impl Deadlines {
     }
 }
 
-/// Performs a step of a scan. Also returns where the next one begins, or `None` at the end.
+/// Runs one step of a scan. Returns the expiring keys found and the position of the next step,
+/// which is `None` at the end.
 fn find(
     keyspace: &Keyspace,
     (at, order): (ScanPosition, ScanOrder),
@@ -281,7 +291,7 @@ fn find(
         }
     });
     for key in &keys {
-        // A corrupt record is an error for the readers of its key.
+        // Ignore corrupt records here, because clients that read the key will get the error.
         let _ = keyspace.reader().read(key, &mut add);
     }
     (found, next.ok().flatten())
@@ -336,7 +346,7 @@ mod tests {
         write(&deadlines, "c", set(None), NOW);
         assert!(expired(&deadlines, at(9)).is_empty());
         assert_eq!(expired(&deadlines, at(10)), ["a"]);
-        // It had expired before it was written again.
+        // Key `b` expired before this overwrite, so the write reports its expiration.
         assert_eq!(write(&deadlines, "b", set(None), at(30)), 1);
         assert!(expired(&deadlines, at(HORIZON * 2)).is_empty());
     }
@@ -352,7 +362,7 @@ mod tests {
         deadlines.end_step(order, both.into());
         deadlines.end_scan();
         assert_eq!(expired(&deadlines, at(5)), ["kept"]);
-        // Meanwhile, another node has led the shard.
+        // Simulate a leadership change during the scan, which makes its results stale.
         deadlines.restart(NOW);
         deadlines.end_step(order, vec![found("outdated", at(9))]);
         assert!(expired(&deadlines, at(9)).is_empty());

@@ -1,8 +1,10 @@
-//! `DEL` for keys that have expired, and `HDEL` for such fields of small hashes.
+//! Propagates expirations to replicas and the change stream, as `DEL` for keys and `HDEL` for the
+//! fields of small hashes.
 //!
-//! Nothing is written when a key expires, and a Redis replica hides such a key but never removes it. These
-//! commands free its memory, and notify the consumers of the change stream.
-//! No later change depends on them: one that creates a key begins with `DEL`.
+//! Nothing is written to the store when a key expires, and a Redis replica hides an expired key but
+//! never removes it. These commands free the replica's memory and notify change stream consumers.
+//! No later change depends on them, because a change that creates a key always begins with its own
+//! `DEL`.
 
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_keyspace::Data;
@@ -14,10 +16,11 @@ use aryavarth_write_path::{Commands, TouchedQueues};
 
 use super::Notifier;
 
-/// Maximum number of keys that are checked while the queue is locked.
+/// Maximum number of keys checked per call, which bounds how long a write queue stays locked.
 const AT_ONCE: usize = 256;
 
-/// Describes the expiry of some keys. Returns whether there may be more.
+/// Emits `DEL` or `HDEL` commands for a limited number of expired keys, and returns whether more
+/// may remain.
 pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
     if !notifier.has_expired_keys() {
         return false;
@@ -30,7 +33,8 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
     let touched = TouchedQueues::default();
     for (number, key) in &keys {
         let state = guard.lock(data.queue_of(key));
-        // The holder of a lock may still change a key that it has seen before its deadline.
+        // Retry locked keys later, because the lock holder may still modify a key that it read
+        // before the key expired.
         if state.locks().cover(key) {
             notifier.note_expired(*number, key);
             has_more = false;
@@ -42,7 +46,7 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
         let Some(database) = data.databases().of_keyspace(*number) else { continue };
         let place = (data.databases().keyspace(database), &key[..]);
         let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
-        // The key may have been written again.
+        // Check the newest version of the key, which may have been rewritten since it expired.
         let removal = match records::newest(state, place, now, of_fields) {
             Ok(None) => cmd("DEL").arg(key),
             Ok(Some(Some(removal))) => removal,
@@ -56,7 +60,7 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
     has_more
 }
 
-/// The command that removes the expired fields of a small hash, if there are any.
+/// Returns an `HDEL` command for the expired fields of a small hash, or `None` if there are none.
 fn removal_of_fields(
     key: &[u8],
     (tag, value): (ValueTag, &[u8]),

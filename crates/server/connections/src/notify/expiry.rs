@@ -1,4 +1,4 @@
-//! When a key expires, and when fields of a small hash do.
+//! Computes when a key, or the fields of a small hash, will expire. For example:
 //!
 //! ```text
 //!  SET a 1 EX 9              9 s  the key
@@ -12,19 +12,19 @@ use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::types;
 
-/// The part of a key that has expired: all of it, or fields of its hash.
+/// What has expired: an entire key, or fields of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expired {
-    /// The key, by its own deadline.
+    /// The key reached its own expiration time.
     Key,
-    /// Fields of a hash that still exists.
+    /// Some fields expired, but the hash still exists.
     Fields,
-    /// The last fields of a hash, which therefore no longer exists.
+    /// The last remaining fields expired, so the hash no longer exists.
     Hash,
 }
 
 impl Expired {
-    /// The keyspace events, with their classes.
+    /// Returns the class and name of each keyspace event that this expiration raises.
     pub fn events(self) -> &'static [(KeyEvents, &'static str)] {
         match self {
             Expired::Key => &[(KeyEvents::EXPIRED, "expired")],
@@ -34,24 +34,25 @@ impl Expired {
     }
 }
 
-/// Whether a record is a small hash that still contains expired fields.
+/// Returns whether a record is a small hash that still contains expired fields.
 pub fn has_expired_fields(tag: ValueTag, value: &[u8], now: UnixMillis) -> bool {
     types::field_deadlines(tag, value, UnixMillis(0)).iter().any(|at| *at <= now)
 }
 
-/// The moments at which something of a key expires.
+/// The times at which a key or its hash fields will expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
     next: UnixMillis,
-    /// The moments after `next`, the latest one first.
+    /// The expiration times after `next`, in descending order.
     later: Vec<UnixMillis>,
-    /// What expires at the latest moment. At the others, fields expire.
+    /// What expires at the final timestamp. All earlier timestamps are field expirations.
     last: Expired,
 }
 
 impl Expiry {
-    /// The expiry of a record. `None` if nothing expires. Includes the fields of a small hash that
-    /// expire after `fields_after`, if that is given.
+    /// Returns the expiration schedule of a record, or `None` if nothing in it expires. If
+    /// `fields_after` is given, the schedule includes the fields of a small hash that expire after
+    /// that time.
     pub fn of(
         tag: ValueTag,
         value: &[u8],
@@ -82,13 +83,14 @@ impl Expiry {
         self.next
     }
 
-    /// Whether the next moment is the expiry of the record, by which a scan can find it.
+    /// Returns whether the next timestamp is the record's own expiration time, which a scan of
+    /// record deadlines can find.
     pub fn is_of_record(&self) -> bool {
         self.later.is_empty() && self.last != Expired::Fields
     }
 
-    /// What has expired by `now`, which is not before [`next`](Expiry::next), and what expires
-    /// afterwards.
+    /// Returns what has expired by `now`, along with the remaining schedule, if any. `now` must not
+    /// be earlier than [`next`](Expiry::next).
     pub fn advance(mut self, now: UnixMillis) -> (Expired, Option<Expiry>) {
         while let Some(next) = self.later.pop() {
             if next > now {
@@ -108,7 +110,7 @@ mod tests {
 
     const START: Option<UnixMillis> = Some(UnixMillis(0));
 
-    /// The expiry of a hash whose fields and whose key have these deadlines.
+    /// Returns the expiration schedule of a hash with the given field deadlines and key deadline.
     fn expiry(fields: &[Option<u64>], deadline: Option<u64>) -> Option<Expiry> {
         let mut hash = Hash::default();
         let mut bytes = Vec::new();

@@ -1,14 +1,16 @@
-//! Keyspace events: `notify-keyspace-events`.
+//! Publishes the keyspace events enabled by `notify-keyspace-events`. An event is recorded in its
+//! write batch and published when that batch commits:
 //!
 //! ```text
 //!  SET a 1 ─▶ notes of its batch ─ committed ─▶ __keyspace@0__:a    set
 //!                                               __keyevent@0__:set  a
 //! ```
 //!
-//! Matching many events against many patterns takes memory and time, perhaps under a queue's lock.
-//! So this module finds recipients only for a batch's first events; workers find the rest.
+//! Matching many events against many patterns takes time and memory, possibly while a write queue
+//! is locked. Recipients are therefore resolved immediately only for the first events of a batch,
+//! and the workers resolve the rest.
 //!
-//! In a cluster, a node notifies its own clients of the keys that it leads.
+//! In a cluster, each node notifies its own clients about the keys in the shards that it leads.
 
 use std::sync::Arc;
 
@@ -22,15 +24,16 @@ use super::{Notifier, SHORT_BACKLOG};
 use crate::clients::message::{Content, Unaddressed};
 use crate::clients::{Delivery, Kind, Publication};
 
-/// Number of recipients after which the workers address further events.
+/// Number of recipients after which resolving the recipients of further events is left to the
+/// workers.
 const ADDRESSED_AT_ONCE: usize = 4096;
-/// Bytes of such events that are sent and freed together.
+/// Size in bytes of the chunks in which deferred events are sent to the workers and freed.
 const DEFERRED_TOGETHER: usize = 256 << 10;
 
-/// How far a worker has addressed a list of messages.
+/// A worker's progress in resolving the recipients of a list of messages.
 #[derive(Debug, Default)]
 pub struct Addressing {
-    /// Number of messages that are done.
+    /// Number of messages whose recipients have been resolved.
     done: usize,
     next: Matching,
 }
@@ -43,8 +46,9 @@ impl Notifier {
         events.send();
     }
 
-    /// Works on the next message for a step. Once that is done, returns its deliveries to the clients
-    /// of a worker. `None` after the last message.
+    /// Performs one bounded step of resolving the next message's recipients on `worker`. Returns
+    /// its deliveries once matching is complete, an empty list if more steps are needed, or `None`
+    /// if no messages remain.
     pub fn address(
         &self,
         messages: &Unaddressed,
@@ -66,13 +70,13 @@ impl Notifier {
     }
 }
 
-/// Events that are published together.
+/// Collects keyspace events so that they can be published together.
 pub(super) struct Events<'n> {
     notifier: &'n Notifier,
     publication: Publication,
-    /// The steps of all comparisons with patterns.
+    /// The total pattern-matching cost so far, in steps.
     steps: usize,
-    /// Whether the workers address further messages.
+    /// Whether resolving the recipients of further messages is left to the workers.
     is_deferring: bool,
     /// The channels and payloads of the deferred messages.
     deferred: OwnedRequest,
@@ -85,7 +89,7 @@ impl<'n> Events<'n> {
         Events { notifier, publication, steps: 0, is_deferring, deferred }
     }
 
-    /// Adds an event, if clients can subscribe to its class.
+    /// Adds an event if its class is enabled.
     pub fn add(&mut self, (class, event): (KeyEvents, &str), database: Database, key: &[u8]) {
         let events = self.notifier.events();
         if !events.wants(class) {
@@ -121,11 +125,11 @@ impl<'n> Events<'n> {
         }
     }
 
-    /// Sends the events so far.
+    /// Sends the events collected so far.
     pub fn send(&mut self) {
         if !self.deferred.args().is_empty() {
             let workers = self.notifier.workers.all().len().max(1);
-            // The clone has no spare capacity.
+            // Clone the buffer rather than moving it, to shed its spare capacity.
             let words = self.deferred.clone();
             let newest = self.notifier.registry.newest();
             self.deferred = OwnedRequest::default();

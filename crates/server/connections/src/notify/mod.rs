@@ -1,5 +1,10 @@
-//! What clients are sent without a request: messages of channels, keyspace events, invalidations of
-//! cached keys, and the commands that `MONITOR` shows.
+//! Push messages: Pub/Sub, keyspace notifications, client-side cache invalidations and `MONITOR`
+//! output.
+//!
+//! Any thread can produce a message, but only a connection's own worker may write to that
+//! connection. A message is therefore encoded once and sent once to each worker that has
+//! recipients, which then copies it to its clients' output buffers. For example, a `PUBLISH` to a
+//! thousand subscribers spread over four workers takes four inbox messages.
 //!
 //! ```text
 //!  PUBLISH ──────────▶ registry: subscribers ─┐
@@ -9,21 +14,19 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `receivers` | begins and ends what a session receives |
+//! | `receivers` | starts and stops a session's subscriptions, tracking and monitoring |
 //! | `registry` | the subscribers of channels and patterns |
-//! | `key_events`, `deadlines`, `expiry` | keyspace events; which keys and fields expire soon |
-//! | `tracking` | keys that clients cache |
+//! | `key_events`, `deadlines`, `expiry` | keyspace events, and the keys and fields that expire soon |
+//! | `tracking` | keys that clients have cached |
 //! | `monitors` | `MONITOR` |
 //!
-//! Only the worker of a connection writes to it. So a message goes to each worker with recipients,
-//! once. It is encoded once, and the worker copies it to the outputs of its clients.
-//!
 //! # Invariants
-//! - Messages of a connection to a channel arrive in the order in which they were published.
-//! - A message arrives at most once. It is lost if the connection or the node fails.
-//! - A client that reads too slowly is disconnected, and delays no other client.
-//! - The locks of this module are taken after that of a write queue, and before that of an inbox.
-//! - If no client subscribes, tracks or monitors, a command costs a few relaxed loads.
+//! - Messages that one connection publishes to a channel arrive in order.
+//! - A message is delivered at most once, and is lost if the connection or the node fails.
+//! - A client that reads too slowly is disconnected rather than delaying other clients.
+//! - This module's locks are acquired after a write queue's lock and before a worker inbox's lock.
+//! - If no client is subscribing, tracking or monitoring, the cost per command is a few relaxed
+//!   atomic loads.
 
 pub(crate) mod deadlines;
 pub mod expired_keys;
@@ -56,16 +59,19 @@ use self::tracking::Tracking;
 use crate::clients::{Delivery, Publication};
 use crate::net::{Message, Workers};
 
-/// Bytes of undelivered messages that need no precautions.
+/// Size in bytes up to which a backlog of undelivered messages is harmless and never causes
+/// backpressure.
 pub(crate) const SHORT_BACKLOG: usize = 1 << 20;
-/// Bytes of undelivered messages above which publishers and writers wait.
+/// Size in bytes of the undelivered message backlog above which publishers and writers must wait.
 const MAX_BACKLOG: usize = 64 << 20;
-/// Publishers also wait if the backlog exceeds the memory limit of clients divided by this.
+/// Backpressure also applies when the message backlog exceeds the client memory limit divided by
+/// this value.
 const BACKLOG_PART: usize = 4;
 /// Maximum number of expired keys whose events are sent in one step.
 const EXPIRED_AT_ONCE: usize = 128;
 
-/// Sends messages to clients.
+/// Routes push messages to clients, and observes committed writes to generate keyspace events and
+/// invalidations.
 pub struct Notifier {
     registry: Registry,
     tracking: Tracking,
@@ -76,20 +82,21 @@ pub struct Notifier {
     observed: Arc<Observed>,
     workers: Arc<Workers>,
     config: Arc<LiveConfig>,
-    /// Bytes of messages on their way to workers.
+    /// Total size in bytes of the messages sent to workers but not yet delivered.
     backlog: AtomicUsize,
-    /// The backlog counts as memory of clients.
+    /// The client memory account, to which the message backlog is charged.
     memory: Arc<ClientMemory>,
-    /// Held while it is decided and applied whether all writes are observed.
+    /// Serializes deciding whether all writes must be observed with applying that decision.
     switching: Mutex<()>,
-    /// The shards that this node led when it was last checked, and since when.
+    /// The shards that this node led at the last check, each with the term of that leadership.
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
-    /// While changes are described: keys that have expired, or whose fields have, without a description yet.
+    /// Keys whose expiration, or that of their fields, has yet to be described as a change. Only
+    /// collected while change descriptions are enabled.
     expired_keys: Mutex<Vec<KeyOfKeyspace>>,
 }
 
 impl Notifier {
-    /// Observes the writes to this data.
+    /// Creates a notifier and registers it as the observer of writes to `data`.
     pub fn new(data: &Parts, workers: Arc<Workers>) -> Arc<Notifier> {
         let observed = data.write_queues.observed();
         let notifier = Arc::new(Notifier {
@@ -128,24 +135,26 @@ impl Notifier {
         &self.monitors
     }
 
-    /// Applies `notify-keyspace-events`.
+    /// Applies a new value of the `notify-keyspace-events` setting.
     pub fn set_events(&self, events: KeyEvents) {
         self.observed.set_events(events);
         self.switch();
     }
 
-    /// The keyspace events that clients can subscribe to.
+    /// Returns the enabled classes of keyspace events.
     #[inline]
     pub(crate) fn events(&self) -> KeyEvents {
         self.observed.events()
     }
 
-    /// Observes all writes while somebody needs that. Called after each change of who does.
+    /// Turns observation of all writes on or off, depending on whether keyspace events, key
+    /// tracking or change descriptions need it. Call this whenever one of them changes.
     pub fn switch(&self) {
         // Without the lock, an outdated decision could be applied last.
         let _switching = self.switching.lock();
         let events = self.events();
-        // A hash whose last field expires has events of the other two classes.
+        // Expiring hash fields raise `HASH` events, and a `GENERIC` event when the last one goes,
+        // so those classes need expiration tracking too.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
         let describes = self.observed.wants_descriptions();
         let is_on =
@@ -154,13 +163,14 @@ impl Notifier {
         self.observed.want_all(is_on);
     }
 
-    /// Bytes of messages that workers have not delivered yet.
+    /// Returns the size in bytes of the messages that workers have not delivered yet.
     #[inline]
     pub(crate) fn backlog(&self) -> usize {
         self.backlog.load(Ordering::Relaxed)
     }
 
-    /// Whether workers cannot keep up with the messages. Publishers and writers must wait then.
+    /// Returns whether workers are falling behind on message delivery, in which case publishers and
+    /// writers must wait.
     #[inline]
     pub fn is_congested(&self) -> bool {
         self.is_too_much(self.backlog())
@@ -188,7 +198,8 @@ impl Notifier {
         }
     }
 
-    /// Called by a worker that has delivered a message. The end of a congestion wakes all workers.
+    /// Removes a delivered message from the backlog, and wakes all workers if that relieves the
+    /// backpressure.
     pub fn delivered(&self, delivery: &Delivery) {
         let size = delivery.size();
         let before = self.backlog.fetch_sub(size, Ordering::Relaxed);
@@ -205,17 +216,19 @@ impl Notifier {
         done
     }
 
-    /// Whether it must be known which keys expire soon.
+    /// Returns whether upcoming key expirations need to be tracked.
     pub fn needs_deadlines(&self) -> bool {
         self.deadlines.is_on()
     }
 
-    /// Whether deadlines of earlier writes may be unknown. Those that pass now may get no event.
+    /// Returns whether a scan for existing expiration times is pending or running. Until it
+    /// finishes, keys may expire without an event.
     pub fn awaits_scan(&self) -> bool {
         self.deadlines.awaits_scan()
     }
 
-    /// Sends the events of some keys that have expired. Returns whether there may be more.
+    /// Publishes the events for a limited number of expired keys, and returns whether more may
+    /// remain.
     pub fn publish_expired(&self) -> bool {
         let expired = self.deadlines.take_expired(self.store.now(), EXPIRED_AT_ONCE);
         if expired.is_empty() {
@@ -235,7 +248,8 @@ impl Notifier {
         !self.expired_keys.lock().is_empty()
     }
 
-    /// Takes up to `most` keys of which something has expired while changes were described.
+    /// Takes up to `most` keys whose expiration, or that of their fields, has yet to be described
+    /// as a change.
     pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<KeyOfKeyspace> {
         let mut keys = self.expired_keys.lock();
         match keys.len().checked_sub(most) {
@@ -244,27 +258,28 @@ impl Notifier {
         }
     }
 
-    /// Whether to look for further deadlines, by [`scan_deadlines`](Notifier::scan_deadlines). Called
-    /// several times a second.
+    /// Starts a scan for upcoming expirations if one is due, and returns the parameters to pass to
+    /// [`scan_deadlines`](Notifier::scan_deadlines). Called several times per second.
     pub fn check_deadlines(&self) -> Option<ScanOrder> {
         self.deadlines.begin_scan(self.store.now())
     }
 
-    /// Looks for keys that expire soon, among those that `is_covered` chooses.
+    /// Scans for keys that expire soon, considering only those accepted by `is_covered`.
     pub fn scan_deadlines(&self, order: ScanOrder, is_covered: impl Fn(&[u8]) -> bool) {
         let late = |keyspace, key: &[u8]| self.note_expired(keyspace, key);
         self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
     }
 
-    /// Keeps a key of which something has expired, if changes are described.
+    /// Records that a key or some of its fields have expired, if change descriptions are enabled.
     pub fn note_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
         if self.observed.wants_descriptions() {
             self.expired_keys.lock().push((keyspace, key.into()));
         }
     }
 
-    /// Makes clients forget all keys after a change of leadership: this node does not know what
-    /// another leader has written. `led` has the shards that this node leads now.
+    /// Invalidates all client-side caches if shard leadership has changed, because this node does
+    /// not know what another leader has written. `led` lists the shards that this node currently
+    /// leads.
     pub fn check_leaderships(&self, led: Vec<(ShardId, Term)>) {
         let mut known = self.led.lock();
         if known.as_ref().is_some_and(|known| *known != led) {
@@ -274,10 +289,10 @@ impl Notifier {
         *known = Some(led);
     }
 
-    /// Adds the events of a key that has expired, or whose fields have.
+    /// Adds the keyspace events for an expired key or its expired fields.
     fn add_expired(&self, events: &mut Events<'_>, ((keyspace, key), what): &ExpiredKey) {
         self.note_expired(*keyspace, key);
-        // Only databases have keys of clients.
+        // Internal keyspaces contain no client keys, so only databases produce events.
         if let Some(database) = self.databases.of_keyspace(*keyspace) {
             for (class, event) in what.events() {
                 events.add((*class, event), database, key);
@@ -292,7 +307,8 @@ impl Observer for Notifier {
         if self.deadlines.is_on() {
             let now = self.store.now();
             let expired = self.deadlines.note(batch, now);
-            // The table does not get the fields that have expired before their commit.
+            // Fields that expired before their write committed never enter the expiration table, so
+            // record them here.
             for Operation { keyspace, key, effect } in batch.operations() {
                 if self.observed.wants_descriptions()
                     && let Effect::Set { value, tag, .. } = effect

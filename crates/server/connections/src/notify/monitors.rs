@@ -1,4 +1,4 @@
-//! `MONITOR`: shows the commands of all clients.
+//! Implements `MONITOR`, which streams the commands of all clients.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,19 +14,19 @@ use crate::clients::message::Content;
 use crate::clients::{Client, ClientId, Delivery, Origin, Publication};
 use crate::stats::redacted;
 
-/// Length of a line at which the rest of the command is left out, in bytes. Each further byte takes up
-/// to four.
+/// Length in bytes at which a `MONITOR` line is truncated. Escaping can still expand each byte of
+/// the last argument to up to four.
 const MAX_LINE: usize = 1 << 20;
 
-/// Who runs a command.
+/// Whether a command was issued directly by a client or by a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     Client,
-    /// A script of the client.
+    /// A script run by the client.
     Script,
 }
 
-/// The clients that see all commands, by worker.
+/// The clients in `MONITOR` mode, grouped by worker.
 #[derive(Default)]
 pub struct Monitors {
     are_any: AtomicBool,
@@ -77,8 +77,8 @@ impl Monitors {
     }
 }
 
-/// A command as Redis shows it: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. The end of a very
-/// long one is left out.
+/// Formats a `MONITOR` line as Redis does: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. Very
+/// long commands are truncated.
 fn line(client: &Client, caller: Caller, command: &Spec, args: Args<'_>) -> String {
     let now = clock::wall();
     let address = match &client.origin {

@@ -1,4 +1,5 @@
-//! Finds the patterns that may match a channel, by the text with which they begin.
+//! Indexes Pub/Sub patterns by their literal prefix, so that a channel is only compared with the
+//! patterns that could match it.
 //!
 //! ```text
 //!  "user:" ─▶ user:*  user:?:news          PUBLISH user:7 looks for "", "u", "us", …, "user:7",
@@ -11,14 +12,14 @@ use std::sync::Arc;
 
 use aryavarth_types::glob::{self, Prefix};
 
-/// Longest beginning that is indexed, in bytes. So each channel needs a few searches at most.
+/// Maximum length of an indexed prefix in bytes, which bounds the number of lookups per channel.
 const LONGEST: usize = 31;
 
-/// Patterns by the text with which they begin.
+/// Pub/Sub patterns, indexed by their literal prefix.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     patterns: HashMap<Box<[u8]>, BTreeSet<Arc<[u8]>>>,
-    /// Number of beginnings of each length.
+    /// Number of distinct prefixes of each length.
     lengths: [usize; LONGEST + 1],
 }
 
@@ -43,8 +44,8 @@ impl Prefixes {
         }
     }
 
-    /// The patterns that begin like `channel`. Others do not match it. With `after`, which is one of
-    /// them, only those that follow it.
+    /// Returns the patterns whose literal prefix matches `channel`, since no others can match it.
+    /// Pass a previously returned pattern as `after` to resume from that point.
     pub(super) fn candidates<'p>(
         &'p self,
         channel: &'p [u8],

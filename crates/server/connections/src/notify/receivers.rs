@@ -1,4 +1,5 @@
-//! Begins and ends what a session receives. Its state, its client and the tables change together.
+//! Starts and stops a session's subscriptions, key tracking and monitoring. Each operation updates
+//! the session, its shared client state and the notifier's tables together.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,11 +9,12 @@ use super::tracking::Table;
 use crate::clients::{Client, Kind, Receiver, TrackingMode};
 use crate::session::Session;
 
-/// Memory of a prefix in addition to its bytes.
+/// Memory overhead of a tracked prefix in bytes, excluding the prefix itself.
 const MEMORY_OF_PREFIX: usize = 200;
 
 impl Notifier {
-    /// Returns the number of subscriptions for the confirmation.
+    /// Subscribes the session to `name`, and returns the subscription count to report in the
+    /// confirmation.
     pub fn subscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
         if !session.is_subscribed(kind, name) {
             session.note_toggled(kind, name);
@@ -26,7 +28,8 @@ impl Notifier {
         })
     }
 
-    /// Returns the number of subscriptions for the confirmation.
+    /// Unsubscribes the session from `name`, and returns the subscription count to report in the
+    /// confirmation.
     pub fn unsubscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
         if session.is_subscribed(kind, name) {
             session.note_toggled(kind, name);
@@ -40,7 +43,8 @@ impl Notifier {
         })
     }
 
-    /// Returns a session to its [savepoint](Session::set_savepoint), if it has one.
+    /// Rolls a session and its subscriptions back to its [savepoint](Session::set_savepoint), if it
+    /// has one.
     pub fn roll_back(&self, session: &mut Session) {
         for (kind, name) in session.roll_back() {
             if session.is_subscribed(kind, &name) {
@@ -51,7 +55,7 @@ impl Notifier {
         }
     }
 
-    /// Shows the commands of all clients to a session, which is not a monitor yet.
+    /// Puts a session into `MONITOR` mode. It must not already be a monitor.
     pub fn start_monitor(&self, session: &mut Session) {
         session.change_receiver(|client, receiver| {
             receiver.is_monitor = true;
@@ -60,7 +64,8 @@ impl Notifier {
         });
     }
 
-    /// Begins to track keys, or changes how. `target` gets the invalidations instead of the client.
+    /// Enables key tracking for a session, or updates its options. If `target` is given,
+    /// invalidations are redirected to that client.
     pub fn start_tracking(
         &self,
         session: &mut Session,
@@ -81,7 +86,8 @@ impl Notifier {
         self.switch();
     }
 
-    /// After the last client that tracks keys, returns the table, which may take long to free.
+    /// Disables key tracking for a session. If it was the last tracking client, returns the
+    /// tracking table, which may be expensive to drop.
     pub fn stop_tracking(&self, session: &mut Session) -> Option<Table> {
         session.change_receiver(|_, receiver| {
             receiver.prefixes = 0;
@@ -92,21 +98,22 @@ impl Notifier {
         table
     }
 
-    /// The most entries that [`end_receiver`](Self::end_receiver) has to remove.
+    /// Returns an upper bound on the number of table entries that
+    /// [`end_receiver`](Self::end_receiver) has to remove.
     pub fn entries_of(&self, receiver: &Receiver) -> usize {
         let subscriptions = Kind::ALL.map(|kind| receiver.subscriptions.len(kind));
         let tracked = receiver.tracking.map_or(0, |_| self.tracking.key_count());
         subscriptions.iter().sum::<usize>() + tracked
     }
 
-    /// From now on, a session receives nothing without a request.
+    /// Stops all push messages for a session.
     pub fn leave(&self, session: &mut Session) {
         if let Some(receiver) = session.take_receiver() {
             self.end_receiver(session.client(), &receiver);
         }
     }
 
-    /// Removes what a client receives without a request.
+    /// Removes a client's subscriptions, key tracking and monitoring from the notifier.
     pub fn end_receiver(&self, client: &Client, receiver: &Receiver) {
         for kind in Kind::ALL {
             for name in receiver.subscriptions.names(kind) {

@@ -1,4 +1,4 @@
-//! The subscribers of all channels and patterns.
+//! Maps each Pub/Sub channel and pattern to its subscribers, grouped by worker.
 //!
 //! ```text
 //!  "news" ─▶ worker 0: clients 3 8 ─ list, shared by messages until a client joins or leaves
@@ -20,44 +20,44 @@ use crate::clients::{Client, ClientId, Delivery, Kind, Publication};
 #[derive(Default)]
 pub struct Registry {
     tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; Kind::COUNT],
-    /// The patterns. Locked after their table.
+    /// The prefix index of subscribed patterns. Acquire this lock after that of the pattern table.
     prefixes: RwLock<Prefixes>,
-    /// The number of the newest subscription.
+    /// Sequence number of the most recent subscription.
     newest: AtomicU64,
 }
 
 /// The subscribers of a channel or a pattern. Never empty.
 struct Subscribers {
-    /// `None` for a channel.
+    /// The compiled pattern, or `None` for a plain channel.
     pattern: Option<Arc<Pattern>>,
     by_worker: Vec<WorkerSubscribers>,
 }
 
-/// Those of one worker.
+/// The subscribers of a channel or pattern that are served by one worker.
 struct WorkerSubscribers {
     worker: usize,
-    /// Each with the number of its subscription.
+    /// Maps each subscriber to the sequence number of its subscription.
     clients: BTreeMap<ClientId, u64>,
-    /// The highest of these numbers so far.
+    /// The highest subscription sequence number ever added to `clients`.
     newest: u64,
-    /// The same clients, for messages.
+    /// A cached list of the IDs in `clients`, which deliveries share.
     list: OnceLock<Arc<[ClientId]>>,
 }
 
 impl WorkerSubscribers {
-    /// The clients whose subscriptions have numbers up to `newest`.
+    /// Returns the clients whose subscription sequence number is at most `newest`.
     fn list(&self, newest: u64) -> Arc<[ClientId]> {
         let list = || self.clients.iter().filter(|it| *it.1 <= newest).map(|it| *it.0).collect();
         if self.newest <= newest { Arc::clone(self.list.get_or_init(list)) } else { list() }
     }
 }
 
-/// The subscriptions that a message is for.
+/// Restricts which subscriptions receive a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Audience {
-    /// `None` for all workers.
+    /// The only worker whose clients receive the message, or `None` for all workers.
     pub worker: Option<usize>,
-    /// The number of the newest subscription.
+    /// Sequence number of the newest subscription that receives the message.
     pub newest: u64,
 }
 
@@ -65,14 +65,14 @@ impl Audience {
     pub const ALL: Audience = Audience { worker: None, newest: u64::MAX };
 }
 
-/// The search for the patterns that match one channel. Clients choose the patterns and the channel,
-/// so it runs in steps.
+/// An incremental search for the patterns that match a channel. It runs in bounded steps because
+/// clients control both inputs and can make matching expensive.
 #[derive(Debug, Default)]
 pub struct Matching {
     matched: Vec<Arc<Pattern>>,
-    /// The pattern that ended the last step.
+    /// The last pattern compared in the previous step, after which the search resumes.
     last: Option<Arc<Pattern>>,
-    /// The [steps](Pattern::steps) so far.
+    /// The matching cost so far, in [steps](Pattern::steps).
     steps: usize,
 }
 
@@ -83,7 +83,7 @@ impl Matching {
 }
 
 impl Registry {
-    /// The number of the newest subscription.
+    /// Returns the sequence number of the most recent subscription.
     pub fn newest(&self) -> u64 {
         self.newest.load(Ordering::Relaxed)
     }
@@ -132,35 +132,37 @@ impl Registry {
         }
     }
 
-    /// Number of channels or patterns with subscribers.
+    /// Returns the number of channels or patterns that have subscribers.
     pub fn len(&self, kind: Kind) -> usize {
         self.tables[kind.index()].read().len()
     }
 
-    /// Number of clients that subscribe to a channel, not counting patterns.
+    /// Returns the number of clients subscribed to a channel, excluding pattern subscriptions.
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
         let table = self.tables[kind.index()].read();
         let by_worker = table.get(name).into_iter().flat_map(|found| &found.by_worker);
         by_worker.map(|known| known.clients.len()).sum()
     }
 
-    /// The channels with subscribers, in no order.
+    /// Returns the names that have subscribers of the given kind, in arbitrary order.
     pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
         self.tables[kind.index()].read().keys().cloned().collect()
     }
 
-    /// The patterns that match a channel. `None` if the search is too long for a worker.
+    /// Finds all patterns that match `channel`, or returns `None` if that would stall the worker
+    /// for too long.
     pub fn match_at_once(&self, channel: &[u8]) -> Option<Matching> {
         let mut matching = Matching::default();
         self.match_briefly(channel, &mut matching).is_none().then_some(matching)
     }
 
-    /// Continues a search for about a millisecond, and for one further pattern. Breaks at its end.
+    /// Continues a pattern search for about a millisecond, plus one more pattern of any cost.
+    /// Returns `Break` when the search is complete.
     pub fn match_further(&self, channel: &[u8], matching: &mut Matching) -> ControlFlow<()> {
         let Some(next) = self.match_briefly(channel, matching) else {
             return ControlFlow::Break(());
         };
-        // It may take long, so no table is locked.
+        // This comparison may be slow, so it runs without holding any lock.
         if next.matches(channel) {
             matching.matched.push(Arc::clone(&next));
         }
@@ -168,7 +170,8 @@ impl Registry {
         ControlFlow::Continue(())
     }
 
-    /// Compares patterns for at most a millisecond. Returns the first one that it has left out.
+    /// Compares patterns with `channel` for at most a millisecond. Returns the first pattern that
+    /// did not fit in that budget, if any.
     fn match_briefly(&self, channel: &[u8], matching: &mut Matching) -> Option<Arc<Pattern>> {
         let Matching { matched, last, steps } = matching;
         let most = *steps + SHORT_STEPS;
@@ -187,15 +190,16 @@ impl Registry {
         None
     }
 
-    /// Addresses a channel and a payload to the subscribers of the channel, and of the patterns that
-    /// match it. They share its bytes.
+    /// Builds a publication of `(channel, payload)` for the subscribers of the channel and of the
+    /// patterns in `matching`. All recipients share the encoded message.
     pub fn address(&self, kind: Kind, words: (&[u8], &[u8]), matching: &Matching) -> Publication {
         let mut publication = Publication::default();
         self.add_message(&mut publication, Audience::ALL, kind, words, matching);
         publication
     }
 
-    /// As [`address`](Registry::address), in one publication with other messages.
+    /// Resolves a message's recipients like [`address`](Registry::address), but adds the deliveries
+    /// to an existing publication.
     pub fn add_message(
         &self,
         publication: &mut Publication,
@@ -215,12 +219,12 @@ impl Registry {
     }
 }
 
-/// A message with its recipients so far.
+/// A message whose recipients are being added to a publication.
 struct Addressed<'m> {
     audience: Audience,
     channel: &'m [u8],
     payload: &'m [u8],
-    /// Both of them encoded, once there is a recipient.
+    /// The encoded channel and payload, created lazily for the first recipient.
     rest: Option<Arc<[u8]>>,
     publication: &'m mut Publication,
 }
@@ -252,7 +256,8 @@ mod tests {
         workers.iter().map(|worker| clients.add(Origin::File("x".into()), 0, *worker)).collect()
     }
 
-    /// Who gets a message: each worker with its clients, in the order of delivery.
+    /// Returns the recipients of a message on `channel` as `(worker, client IDs)` pairs, in
+    /// delivery order.
     fn recipients(registry: &Registry, kind: Kind, channel: &str) -> Vec<(usize, Vec<u64>)> {
         let matching = match kind {
             Kind::Channel => registry.match_at_once(channel.as_bytes()).unwrap(),

@@ -1,21 +1,23 @@
-//! `CLIENT TRACKING`: notifies clients that cache values which of them have changed.
+//! Implements `CLIENT TRACKING`, which tells clients when the keys they have cached change.
 //!
 //! ```text
 //!  GET a ─▶ remember: client 3 may cache "a" ─▶ the read
 //!  SET a ─ committed ─▶ forget "a" ─▶ invalidation to client 3, or to the client that it has named
 //! ```
 //!
-//! A key is remembered before it is read. So a write that the read did not see finds it.
+//! A key is added to the tracking table *before* it is read. Any write that the read did not see
+//! will therefore find the entry and send an invalidation.
 //!
-//! With `NOLOOP`, a client's own write makes it forget the key without an invalidation. But the write
-//! is committed later than it is evaluated, and the client may have read the key again in between:
+//! With `NOLOOP`, a client's own write removes its entry without sending an invalidation. However,
+//! a write commits some time after it executes, and the client may read the key again in between.
+//! The table records the client's last access so that the entry survives in that case:
 //!
 //! ```text
 //!  SET a ─▶ `Write` ─ GET a ─▶ `Read` ─ the first is committed ─▶ the key stays remembered
 //! ```
 //!
-//! With `BCAST` nothing is remembered: the client is notified of every write to keys with its
-//! prefixes.
+//! In `BCAST` mode, no keys are recorded. Instead, the client is notified of every write to a key
+//! that starts with one of its prefixes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Bound;
@@ -28,15 +30,15 @@ use parking_lot::Mutex;
 use crate::clients::message::{Content, array};
 use crate::clients::{Client, ClientId, Delivery, Publication};
 
-/// Maximum number of keys in an invalidation. More keys are sent in several.
+/// Maximum number of keys per invalidation message. Longer lists are split across several messages.
 const MAX_KEYS: usize = 4096;
-/// Average memory of a key and its clients, in bytes. If they take more, fewer keys are remembered
-/// than `tracking-table-max-keys` allows.
+/// Average memory budget per tracked key and its clients, in bytes. If entries are larger, fewer
+/// keys are tracked than `tracking-table-max-keys` allows.
 const MEMORY_OF_KEY: usize = 256;
-/// Bytes of keys that may be kept or copied needlessly.
+/// Slack, in bytes, allowed for keys that are retained or copied unnecessarily.
 const SPARE: usize = 1 << 20;
-/// Maximum number of copies of a batch's keys for different prefixes. Further clients get an
-/// invalidation of all keys.
+/// Maximum number of times that a batch's keys are copied for different prefixes. Beyond that,
+/// clients are told to invalidate all keys instead.
 const MAX_COPIES: usize = 4;
 
 /// A range of prefixes.
@@ -45,56 +47,58 @@ type Within<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 #[derive(Default)]
 pub struct Tracking {
     clients: AtomicUsize,
-    /// Whether all keys are being removed. Clients are notified once, at the end.
+    /// Whether a flush is in progress, which suppresses individual invalidations in favor of a
+    /// single one at the end.
     is_flushing: AtomicBool,
     table: Mutex<Table>,
 }
 
-/// What is known of all clients that track keys. It may take long to free.
+/// The keys and prefixes tracked by all clients. The table can be large and slow to drop.
 #[derive(Default)]
 pub struct Table {
     trackers: HashMap<ClientId, Tracker>,
-    /// The clients that may cache a key.
+    /// Maps each tracked key to the clients that may have cached it.
     keys: HashMap<Arc<[u8]>, Cachers>,
-    /// Bytes of these keys and of the numbers of their clients.
+    /// Memory used by the tracked keys and their client IDs, in bytes.
     memory: usize,
-    /// The keys by age, and possibly some that were forgotten.
+    /// The tracked keys in eviction order, oldest first. May also contain keys that are no longer
+    /// tracked.
     ages: VecDeque<Arc<[u8]>>,
-    /// Bytes of the keys that were forgotten since `ages` was last cleaned.
+    /// Total size in bytes of the keys removed since `ages` was last compacted.
     forgotten: usize,
-    /// The clients that are notified of all keys with a prefix.
+    /// Maps each `BCAST` prefix to the clients that track it.
     prefixes: BTreeMap<Arc<[u8]>, BTreeSet<ClientId>>,
 }
 
-/// The clients that may cache a key.
+/// The clients that may have cached a key, with how each one last accessed it.
 type Cachers = BTreeMap<ClientId, LastAccess>;
 
-/// The memory of a key, as [`Table::memory`] counts it.
+/// Returns the number of bytes that a tracked key contributes to [`Table::memory`].
 fn memory_of(key: &[u8], clients: &Cachers) -> usize {
     key.len() + clients.len() * size_of::<ClientId>()
 }
 
-/// How a client has last used a key that it may cache.
+/// How a client last accessed a tracked key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastAccess {
     Read,
-    /// Only known with `NOLOOP`.
+    /// The client wrote the key. This is only recorded in `NOLOOP` mode.
     Write,
 }
 
 struct Tracker {
     client: Arc<Client>,
-    /// The client that gets its invalidations, if another one.
+    /// The client to which invalidations are redirected, if any.
     target: Option<Arc<Client>>,
-    /// Of all keys with these, the client is notified.
+    /// The key prefixes that the client tracks in `BCAST` mode.
     prefixes: BTreeSet<Arc<[u8]>>,
 }
 
-/// Sizes for `INFO`.
+/// Tracking table statistics reported by `INFO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingSize {
     pub keys: usize,
-    /// Pairs of a key and a client that may cache it.
+    /// Number of (key, client) pairs in the tracking table.
     pub items: usize,
     pub prefixes: usize,
 }
@@ -105,12 +109,12 @@ impl Tracking {
         self.clients.load(Ordering::Relaxed) > 0
     }
 
-    /// Number of keys that clients may cache.
+    /// Returns the number of tracked keys.
     pub fn key_count(&self) -> usize {
         self.table.lock().keys.len()
     }
 
-    /// Number of clients that track keys.
+    /// Returns the number of clients that have tracking enabled.
     pub fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
     }
@@ -121,7 +125,7 @@ impl Tracking {
         TrackingSize { keys: table.keys.len(), items, prefixes: table.prefixes.len() }
     }
 
-    /// Begins to track keys for a client, or changes where its invalidations go.
+    /// Enables tracking for a client, or changes where its invalidations are sent.
     pub(super) fn start(&self, client: &Arc<Client>, target: Option<Arc<Client>>) {
         let redirection = target.as_ref().map_or(0, |target| target.id.0 as i64);
         client.redirection.store(redirection, Ordering::Relaxed);
@@ -134,8 +138,8 @@ impl Tracking {
         self.clients.store(table.trackers.len(), Ordering::Relaxed);
     }
 
-    /// Stops. The keys of the client are forgotten when they change. If no other client tracks keys,
-    /// returns what the caller has to free.
+    /// Disables tracking for a client. Its key entries are removed lazily, when those keys change.
+    /// If it was the last tracking client, returns the table for the caller to drop.
     pub(super) fn stop(&self, client: &Client) -> Option<Table> {
         client.redirection.store(-1, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
@@ -154,8 +158,8 @@ impl Tracking {
         table.trackers.is_empty().then(|| std::mem::take(&mut *table))
     }
 
-    /// Notifies a client, which tracks keys, of all keys with a prefix from now on. Returns whether
-    /// it did not have that prefix.
+    /// Registers a `BCAST` prefix for a tracking client. Returns whether the prefix is new for that
+    /// client.
     pub(super) fn add_prefix(&self, client: ClientId, prefix: &[u8]) -> bool {
         let mut table = self.table.lock();
         let known = table.prefixes.get_key_value(prefix).map(|(known, _)| Arc::clone(known));
@@ -166,14 +170,14 @@ impl Tracking {
         is_new
     }
 
-    /// The prefixes of a client, in order.
+    /// Returns the prefixes that a client tracks, in sorted order.
     pub fn prefixes(&self, client: ClientId) -> BTreeSet<Arc<[u8]>> {
         let table = self.table.lock();
         table.trackers.get(&client).map(|tracker| tracker.prefixes.clone()).unwrap_or_default()
     }
 
-    /// Remembers that a client may cache some keys. If there are more than `most`, the oldest are
-    /// forgotten, and their clients notified.
+    /// Records that `client` may cache `keys`. If the table then exceeds `most` keys, evicts the
+    /// oldest and returns invalidations for their clients.
     pub fn remember<'k>(
         &self,
         client: ClientId,
@@ -209,14 +213,14 @@ impl Tracking {
         if table.ages.len() > 2 * table.keys.len() + MAX_KEYS {
             table.ages = table.keys.keys().cloned().collect();
         } else if table.forgotten > table.memory + SPARE {
-            // The table has the other reference to a key that it remembers.
+            // A key that is still tracked has a second reference in `table.keys`.
             table.ages.retain(|key| Arc::strong_count(key) > 1);
             table.forgotten = 0;
         }
         publication
     }
 
-    /// Called when a client writes a key and does not want to be notified of that.
+    /// Records that a `NOLOOP` client has written a key that it tracks.
     pub fn note_own_write(&self, client: ClientId, key: &[u8]) {
         let mut table = self.table.lock();
         let clients = table.keys.get_mut(key);
@@ -225,8 +229,8 @@ impl Tracking {
         }
     }
 
-    /// Notifies clients that the keys were written. `notes` has the writes of clients that are not
-    /// notified of their own.
+    /// Builds the invalidations for a committed write to `keys`. `notes` identifies the writes made
+    /// by `NOLOOP` clients, which are not notified of their own changes.
     pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[Note]) -> Publication {
         let mut publication = Publication::default();
         if self.is_flushing.load(Ordering::Relaxed) {
@@ -252,11 +256,12 @@ impl Tracking {
         }
         keys.sort_unstable();
         keys.dedup();
-        // `collect` would first list each prefix once for each key.
+        // Extend the map incrementally, because `collect` would first buffer one entry per key and
+        // prefix.
         let mut notified = BTreeMap::new();
         keys.iter().for_each(|key| notified.extend(table.prefixes_of(key)));
         let mut encoder = Encoder { room: MAX_COPIES * (encoded_length(&keys) + SPARE) };
-        // Nested prefixes often have the same keys.
+        // Nested prefixes often match the same range of keys, so cache the encoding of each range.
         let mut encoded = HashMap::new();
         for (prefix, clients) in notified {
             let first = keys.partition_point(|key| *key < prefix);
@@ -280,7 +285,8 @@ impl Tracking {
         publication
     }
 
-    /// Notifies all clients to forget all keys.
+    /// Clears the tracked keys, and builds a publication that tells every tracking client to empty
+    /// its cache.
     pub fn invalidate_all(&self) -> Publication {
         let mut publication = Publication::default();
         let mut table = self.table.lock();
@@ -288,7 +294,7 @@ impl Tracking {
         table.memory = 0;
         let all: Vec<ClientId> = table.trackers.keys().copied().collect();
         table.notify(&all, None, &mut publication);
-        // Clients that read keys need the lock.
+        // Release the lock before freeing the old keys, so that reading clients are not blocked.
         drop(table);
         drop(forgotten);
         publication
@@ -303,11 +309,11 @@ impl Tracking {
     }
 }
 
-/// How often keys were written, and by whom. The queue of the writes is locked meanwhile, so each
-/// note is read once.
+/// Counts the writes to each key in a batch, in total and per `NOLOOP` client. The counts are built
+/// in a single pass because the write queue is locked during invalidation.
 struct Writes<'k> {
     by_key: HashMap<&'k [u8], usize>,
-    /// The writes of clients that are not notified of their own.
+    /// Number of writes to each key by each `NOLOOP` client.
     by_author: HashMap<(ClientId, &'k [u8]), usize>,
     authors: HashSet<ClientId>,
 }
@@ -329,7 +335,8 @@ impl<'k> Writes<'k> {
         Writes { by_key, by_author, authors }
     }
 
-    /// Whether only this client wrote the key. If others did, it is notified of the key.
+    /// Returns whether `client` made every write to `key`. If not, it must still receive an
+    /// invalidation.
     fn are_own(&self, client: ClientId, key: &[u8]) -> bool {
         let Some(own) = self.by_author.get(&(client, key)) else { return false };
         self.by_key.get(key).is_none_or(|all| own >= all)
@@ -338,12 +345,13 @@ impl<'k> Writes<'k> {
 
 /// Encodes the invalidations of one batch.
 struct Encoder {
-    /// Bytes that they may still take.
+    /// The remaining budget for encoded invalidations, in bytes.
     room: usize,
 }
 
 impl Encoder {
-    /// Arrays of keys, each for an invalidation of its own. Without room, one invalidation of all keys.
+    /// Encodes `keys` as one array per invalidation message. If the budget is exhausted, returns a
+    /// single `None`, which invalidates all keys.
     fn encode<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Option<Arc<[u8]>>> {
         if self.room == 0 {
             return vec![None];
@@ -359,12 +367,13 @@ fn encoded_length(keys: &[&[u8]]) -> usize {
 }
 
 impl Table {
-    /// Whether more keys are remembered than `most`, or if they take as much memory.
+    /// Returns whether the table holds more than `most` keys, or exceeds the memory budget for that
+    /// many.
     fn exceeds(&self, most: usize) -> bool {
         self.keys.len() > most || self.memory > most.saturating_mul(MEMORY_OF_KEY)
     }
 
-    /// Forgets a key. Returns it with the clients that may cache it.
+    /// Stops tracking a key, and returns it along with the clients that may have cached it.
     fn forget(&mut self, key: &[u8]) -> Option<(Arc<[u8]>, Cachers)> {
         let (key, clients) = self.keys.remove_entry(key)?;
         self.memory -= memory_of(&key, &clients);
@@ -372,8 +381,8 @@ impl Table {
         Some((key, clients))
     }
 
-    /// The prefixes with which a key begins, and their clients. Takes a few steps for each, however
-    /// many there are.
+    /// Returns the tracked prefixes that match `key`, with their clients. Each match takes a few
+    /// lookups, regardless of the total number of prefixes.
     fn prefixes_of(&self, key: &[u8]) -> Vec<(&[u8], &BTreeSet<ClientId>)> {
         let mut found = Vec::new();
         let mut longest = Some(key.len());
@@ -393,10 +402,11 @@ impl Table {
         found
     }
 
-    /// Addresses an invalidation: an array of keys, or `None` for all.
+    /// Adds an invalidation for `clients` to `publication`. `keys` is an encoded array, or `None`
+    /// to invalidate all keys.
     fn notify(&self, clients: &[ClientId], keys: Option<Arc<[u8]>>, publication: &mut Publication) {
         let mut by_worker: BTreeMap<usize, Vec<ClientId>> = BTreeMap::new();
-        // Those that have stopped to track are not among them any more.
+        // Skip clients that have since disabled tracking.
         for tracker in clients.iter().filter_map(|client| self.trackers.get(client)) {
             let Tracker { client, target, .. } = tracker;
             let is_gone = |target: &&Arc<Client>| target.flags.killed.load(Ordering::Relaxed);
@@ -427,7 +437,7 @@ mod tests {
         (0..count).map(|worker| clients.add(Origin::File("x".into()), 0, worker)).collect()
     }
 
-    /// The clients to notify, each with its keys.
+    /// Returns the recipient and the keys of each invalidation in `publication`.
     fn reported(publication: &Publication) -> Vec<(u64, String)> {
         let mut reported = Vec::new();
         for (_, deliveries) in &publication.deliveries {
@@ -498,7 +508,7 @@ mod tests {
             reported(&publication),
             [(1, "user:2".to_owned()), (2, "user:1 user:2".to_owned())]
         );
-        // Both have written the key.
+        // When both clients write the key, both are notified.
         let publication = tracking.invalidate(vec![b"user:1", b"user:1"], &[note]);
         assert_eq!(reported(&publication).len(), 2);
     }
@@ -535,8 +545,8 @@ mod tests {
         assert_eq!(tracking.size().keys, 1000 * MEMORY_OF_KEY / 10_008);
     }
 
-    /// The queue of the writes is locked meanwhile. If each key were compared with each note, this
-    /// would take minutes.
+    /// Invalidation runs while the write queue is locked, so it must be fast. Comparing every key
+    /// with every note would make this test take minutes.
     #[test]
     fn many_writes_of_one_client_are_reported_quickly() {
         let tracking = Tracking::default();

@@ -1,4 +1,4 @@
-//! A copy of what a command needs of its session, to run on another thread.
+//! A copy of the session state that a command needs in order to run on another thread.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ impl DetachedSession {
         self.sender
     }
 
-    /// Runs `work` in a temporary session. The connection keeps its own database.
+    /// Runs `work` in a temporary session. A `SELECT` inside `work` does not change the
+    /// connection's database.
     pub fn run<R>(&self, work: impl FnOnce(&mut Session) -> R) -> R {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         session.sender = self.sender;

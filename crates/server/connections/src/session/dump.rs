@@ -1,4 +1,5 @@
-//! The state of a connection that reads shards with `DUMPDATA`. The server's `backup` fills it.
+//! The state of a connection that reads shards with `DUMPDATA`. The data is produced by the
+//! server's `backup` module.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +11,12 @@ use parking_lot::Mutex;
 
 use super::Session;
 
-/// `None` before the dump has begun and once it has ended.
+/// A shared slot for a session's dump, which is `None` before the dump starts and after it
+/// finishes.
 pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;
 
-/// Dropping it ends the dump, and releases the writes that it holds.
+/// A dump of one or more shards in progress. Dropping it stops the dump and resumes any writes that
+/// it has paused.
 pub struct ShardDump {
     release: Option<Sender<()>>,
     parts: Receiver<io::Result<Next>>,
@@ -33,14 +36,16 @@ impl ShardDump {
         ShardDump { release: Some(release), parts, shards_left: shards }
     }
 
-    /// Lets writes continue. If they have done so already, [`next_part`](Self::next_part) fails.
+    /// Resumes the writes that the dump has paused. If they had already resumed,
+    /// [`next_part`](Self::next_part) will fail.
     pub fn release(&mut self) {
         if let Some(release) = self.release.take() {
             let _ = release.send(());
         }
     }
 
-    /// Blocks, and returns no commands after `timeout`. After an error, the parts so far are useless.
+    /// Blocks until the next part of the dump is ready, or returns an empty command list after
+    /// `timeout`. After an error, all earlier parts must be discarded.
     pub fn next_part(&mut self, timeout: Duration) -> io::Result<Next> {
         let next = match self.parts.recv_timeout(timeout) {
             Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
@@ -56,7 +61,7 @@ impl ShardDump {
 }
 
 impl Session {
-    /// Replaces an earlier dump by one that has not begun.
+    /// Discards any previous dump and returns an empty slot for a new one.
     pub fn begin_dump(&mut self) -> SharedDump {
         Arc::clone(self.dump.insert(SharedDump::default()))
     }

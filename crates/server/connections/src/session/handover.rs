@@ -1,4 +1,4 @@
-//! The state of a session that a follower sends to the leader with a new tunnel, as JSON.
+//! The session state that a follower sends to the leader, as JSON, when it opens a tunnel.
 
 use aryavarth::Term;
 use aryavarth_acl::{AclStore, Login, PasswordDigest};
@@ -10,15 +10,17 @@ use serde_json::{Value, json};
 use super::{LoginState, Session};
 use crate::clients::{ClientId, Names, Origin};
 
-/// What a client has set up before its first command that needs the leader.
+/// The session state that a client set up on a follower before sending its first command that needs
+/// the leader.
 pub struct Handover {
-    /// The id that `HELLO` may have shown.
+    /// The client ID, which is preserved because `HELLO` may already have reported it.
     pub id: ClientId,
     pub origin: Origin,
     pub database: Database,
     protocol: Protocol,
     names: Names,
-    /// The user, and the password with which the client has logged in. The leader checks it again.
+    /// The user name and password digest with which the client authenticated. The leader verifies
+    /// them again.
     login: Option<(Vec<u8>, PasswordDigest)>,
     /// Whether the follower has accepted the client as `default` without a password.
     is_anonymous: bool,
@@ -50,7 +52,7 @@ impl Handover {
         state.to_string().into_bytes()
     }
 
-    /// `None` if the bytes are malformed.
+    /// Decodes the session state from JSON. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Handover> {
         let mut state: Value = serde_json::from_slice(bytes).ok()?;
         let address = |value: &Value| value.as_str()?.parse().ok();
@@ -75,10 +77,12 @@ impl Handover {
         })
     }
 
-    /// The login of the client on the leader; `None` if it begins like a new client.
+    /// Authenticates the client on the leader. Returns `None` if it should start out like a new
+    /// connection.
     ///
     /// # Errors
-    /// If the client would gain rights: it has no valid login, and the leader demands none.
+    /// Fails if that would escalate the client's privileges, because it has no valid login and the
+    /// leader does not require one.
     pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
         let login =
             self.login.as_ref().and_then(|(user, digest)| acl.log_in(user, digest.clone()).ok());
@@ -86,7 +90,7 @@ impl Handover {
         if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
     }
 
-    /// Sets up a new session on the leader of `term`.
+    /// Applies the transferred state to a new session on the leader of `term`.
     pub fn apply(self, session: &mut Session, login: Option<Login>, term: Term) {
         session.use_leader(term);
         session.read_from(ReadFrom::Leader);

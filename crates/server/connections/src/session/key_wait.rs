@@ -1,4 +1,4 @@
-//! The wait of a session for keys, as after `BLPOP`.
+//! The state of a session that is blocked on keys by a command such as `BLPOP`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,16 +14,17 @@ use super::waiting::NeededLeadership;
 use crate::clients::{Client, Receiver, TrackingMode};
 
 pub struct KeyWait {
-    /// The queue of the keys.
+    /// The write queue that owns the awaited keys.
     pub queue_id: QueueId,
     pub waiter: Arc<Waiter>,
-    /// The leadership in which the command began to wait.
+    /// The shard leadership under which the command blocked.
     pub needed: NeededLeadership,
-    /// Bytes of memory that the command takes while it waits.
+    /// Memory used by the blocked command, in bytes.
     pub(super) memory: usize,
 }
 
-/// What a waiting command needs of its session, to run on the thread that writes its key.
+/// The session state that a blocked command needs in order to run on the thread that writes its
+/// key.
 pub struct WaitingSession {
     client: Arc<Client>,
     login: Login,
@@ -47,10 +48,11 @@ impl WaitingSession {
         waiter.session.downcast_ref().expect("each waiter of a server has a session")
     }
 
-    /// A session that runs the command for that of the client, which another worker has.
+    /// Creates a temporary session in which to run the blocked command, since the client's real
+    /// session belongs to another worker.
     pub fn stand_in(&self) -> Session {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
-        // The whole reply is needed.
+        // Act as a forwarding node so that the reply is produced in full.
         session.sender = Sender::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
         session.receiver = self.tracking.map(Receiver::only_tracking);

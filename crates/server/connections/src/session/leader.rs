@@ -1,4 +1,5 @@
-//! A client of a replicated server: its tie to a leadership of this node, or its tunnel to the leader.
+//! Tracks how a client of a replicated server reaches the leader: it is either bound to a term in
+//! which this node leads, or tunneled to another node.
 
 use aryavarth::Term;
 
@@ -6,21 +7,24 @@ use super::Session;
 use crate::net::Next;
 use crate::net::tunnel::Tunnel;
 
-/// What binds a client of a replicated server to a leadership of this node.
+/// How a client is bound to a term of this node's leadership, which determines whether it is
+/// disconnected on failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Tie {
     #[default]
     None,
-    /// The client has only sent commands that every node answers. It may have seen that this node leads.
+    /// The client has only sent commands that any node can answer, but may have learned that this
+    /// node is the leader.
     Greeted(Term),
-    /// The client has used the leader.
+    /// The client has run a command that requires the leader.
     Served(Term),
-    /// The client operates the cluster, and stays connected when the leader changes.
+    /// The client is administering the cluster, and stays connected when the leader changes.
     Operator,
 }
 
 impl Session {
-    /// The term at whose end the connection is closed.
+    /// Returns the leadership term to which the connection is bound, if any. The connection is
+    /// closed when that term ends.
     #[inline]
     pub fn tied_term(&self) -> Option<Term> {
         match self.tie {
@@ -34,39 +38,43 @@ impl Session {
         matches!(self.tie, Tie::Served(_))
     }
 
-    /// Records a command that needs the leader, which this node is in `term`.
+    /// Binds the session to `term` after a command that requires this node to be the leader.
     #[inline]
     pub fn use_leader(&mut self, term: Term) {
         self.tie = Tie::Served(term);
     }
 
-    /// Records a command that every node answers. `led_term` returns `None` on a follower.
+    /// Records a command that any node can answer, binding a new session to the current term if
+    /// this node is the leader. `led_term` returns `None` on a follower.
     pub fn greet(&mut self, led_term: impl FnOnce() -> Option<Term>) {
         if self.tie == Tie::None {
             self.tie = led_term().map_or(Tie::None, Tie::Greeted);
         }
     }
 
-    /// Records a command of an operator, who outlasts the leadership unless it has used the leader.
+    /// Marks the client as an operator, whose connection survives a leader change. Has no effect if
+    /// it has already run a command that requires the leader.
     pub fn operate_cluster(&mut self) {
         if !self.has_used_leader() {
             self.tie = Tie::Operator;
         }
     }
 
-    /// Whether the client is not tied to this node, and a handover would carry all of its state.
+    /// Returns whether the session can move to the leader, which requires that it is not bound to
+    /// this node and has no state that a handover would lose.
     pub fn can_be_handed_over(&self) -> bool {
         let has_state = self.is_receiver() || self.is_in_transaction() || !self.watched.is_empty();
         !has_state && self.tied_term().is_none()
     }
 
-    /// On the leader: whether the client is connected to a follower.
+    /// Returns whether the client reaches this leader through a follower's tunnel.
     #[inline]
     pub fn is_tunnelled(&self) -> bool {
         self.is_tunnelled
     }
 
-    /// On a follower: the leader serves the client from now on.
+    /// Switches a follower's session to `tunnel`, so that the leader serves all its further
+    /// requests.
     pub fn enter_tunnel(&mut self, tunnel: Tunnel) {
         self.tunnel = Some(tunnel);
     }
@@ -76,7 +84,8 @@ impl Session {
         self.tunnel.as_ref()
     }
 
-    /// More of the leader's replies, if any have arrived. The end of the tunnel closes the session.
+    /// Takes any reply bytes that have arrived from the leader. Closes the session if the tunnel
+    /// has ended.
     pub fn next_from_tunnel(&mut self) -> Option<Vec<u8>> {
         match self.tunnel.as_ref()?.take() {
             Next::Piece(piece) => Some(piece),
@@ -89,7 +98,8 @@ impl Session {
         }
     }
 
-    /// Sends no more requests. The leader answers what it has received, and then closes the tunnel.
+    /// Closes the tunnel for writing. The leader answers the requests that it has received, and
+    /// then closes its end.
     pub fn finish_tunnel(&mut self) {
         if let Some(tunnel) = &mut self.tunnel {
             tunnel.finish();

@@ -1,9 +1,11 @@
-//! Lends the state of a session to a transaction that runs on another thread, so that `HELLO`,
-//! `SUBSCRIBE` and the like work there. The worker holds back the client's messages meanwhile.
+//! Lends a session's state to a transaction running on another thread, so that commands such as
+//! `HELLO` and `SUBSCRIBE` work there. The worker holds back the client's push messages until the
+//! state is returned.
 //!
 //! # Invariant
-//! - The connection and the transaction each end the loan, and the second one gets the state. That
-//!   is the transaction only if the connection was closed.
+//! - The connection and the transaction each hold a handle to the loan, and whichever releases its
+//!   handle last receives the state. That is the transaction only if the connection has been
+//!   closed.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use super::Session;
 
 pub struct Loan {
     session: Arc<Mutex<Session>>,
-    /// Bytes of the state when it was lent.
+    /// Memory used by the session state when it was lent, in bytes.
     pub(super) memory: usize,
 }
 
@@ -23,7 +25,8 @@ impl Loan {
         self.session.lock()
     }
 
-    /// Returns the state, if the other side has ended the loan before.
+    /// Releases this handle, and returns the session state if the other handle was already
+    /// released.
     pub fn end(self) -> Option<Session> {
         Arc::into_inner(self.session).map(Mutex::into_inner)
     }
@@ -45,16 +48,17 @@ impl Session {
         self.loan.is_some()
     }
 
-    /// Takes the state back after the transaction. Returns whether it was lent.
+    /// Takes back the state that was lent to a transaction, and returns whether there was any to
+    /// take back.
     pub fn end_loan(&mut self) -> bool {
         let Some(mut lent) = self.loan.take().and_then(Loan::end) else { return false };
         self.take_state(&mut lent);
-        // `CLIENT CACHING` is for one transaction.
+        // `CLIENT CACHING` applies to a single transaction only.
         self.end_caching_exception();
         true
     }
 
-    /// Takes all that a queued command can change.
+    /// Moves all state that a queued command could modify from `from` into this session.
     fn take_state(&mut self, from: &mut Session) {
         (self.login, self.login_state) = (from.login.clone(), from.login_state);
         (self.protocol, self.database) = (from.protocol, from.database);

@@ -1,4 +1,4 @@
-//! The user of a session, and whether the client has logged in.
+//! A session's user and authentication state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,10 @@ impl Session {
         self.login_state = LoginState::Done;
     }
 
-    /// Returns to the default user. The client must log in again if that user has a password.
+    /// Switches back to the default user. The client must authenticate again if that user has a
+    /// password.
     pub(super) fn log_out(&mut self, default_login: Login) {
-        // A client that has yet to log in gets no more time for it.
+        // An unauthenticated client must not be able to extend its login timeout with `RESET`.
         if !self.needs_login() {
             self.since = clock::monotonic();
         }
@@ -44,7 +45,8 @@ impl Session {
         is_open
     }
 
-    /// The time until which a login waits, as earlier ones from the same address have failed.
+    /// Throttles an address after failed logins. Returns the time until which this attempt must
+    /// wait, if any.
     pub fn delay_login(
         &mut self,
         acl: &AclStore,
@@ -62,24 +64,24 @@ impl Session {
         &self.login
     }
 
-    /// The user with the rules that it had at the last refresh.
+    /// Returns the session's user, with its ACL rules as of the last refresh.
     #[inline]
     pub fn user(&self) -> &Arc<User> {
         self.login.last_seen()
     }
 
-    /// The user with its current rules; `None` if it was deleted.
+    /// Returns the session's user with its current ACL rules, or `None` if the user was deleted.
     #[inline]
     pub fn refresh_user(&mut self, acl: &AclStore) -> Option<&Arc<User>> {
         self.login.user(acl)
     }
 
-    /// Time since the client connected, or logged out by `RESET`.
+    /// Returns the time elapsed since the client connected or was logged out by `RESET`.
     pub fn age(&self, now: Duration) -> Duration {
         now.saturating_sub(self.since)
     }
 
-    /// Whether the client has ever logged out by `RESET`.
+    /// Returns whether the client has ever been logged out by `RESET`.
     pub fn was_reset(&self) -> bool {
         self.since != self.client.since
     }

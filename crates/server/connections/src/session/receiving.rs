@@ -1,16 +1,18 @@
-//! What a session is sent without a request. The notifier changes it, together with its own tables.
+//! Accessors for a session's push message state. The notifier modifies this state together with its
+//! own tables.
 
 use super::Session;
 use crate::clients::{Client, Receiver, Subscriptions, TrackingMode};
 
 impl Session {
-    /// Whether the client subscribes, tracks keys or monitors.
+    /// Returns whether the client has subscriptions, tracks keys, or is a monitor.
     #[inline]
     pub fn is_receiver(&self) -> bool {
         self.receiver.is_some()
     }
 
-    /// Whether the client may do nothing but listen.
+    /// Returns whether the client is a subscriber or monitor, and so may listen without ever
+    /// sending a request.
     #[inline]
     pub fn is_listener(&self) -> bool {
         self.receiver().is_some_and(Receiver::is_listener)
@@ -29,7 +31,7 @@ impl Session {
         self.receiver().map(|receiver| &receiver.subscriptions)
     }
 
-    /// `None` unless the client tracks keys.
+    /// Returns the `CLIENT TRACKING` mode, or `None` if tracking is off.
     #[inline]
     pub fn tracking(&self) -> Option<TrackingMode> {
         self.receiver()?.tracking
@@ -48,12 +50,14 @@ impl Session {
         }
     }
 
-    /// The caller has to remove the receiver from the notifier.
+    /// Takes the session's push message state. The caller must then unregister it from the
+    /// notifier.
     pub fn take_receiver(&mut self) -> Option<Box<Receiver>> {
         self.receiver.take()
     }
 
-    /// Keeps a receiver only while it receives something, so that other sessions pay nothing.
+    /// Applies `change` to the push message state. The state is allocated on demand and freed when
+    /// empty, so that ordinary sessions pay nothing for it.
     pub(crate) fn change_receiver<R>(
         &mut self,
         change: impl FnOnce(&Client, &mut Receiver) -> R,

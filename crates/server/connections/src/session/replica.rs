@@ -1,20 +1,23 @@
-//! A client that is a replica: what it announces, and the snapshot or stream that it receives.
+//! Session state for a client that is a replica: its `REPLCONF` options, and the snapshot or stream
+//! that it is receiving.
 
 use super::{ReplyMode, Session};
 use crate::net::{Next, Transfer};
 
-/// What a client has announced by `REPLCONF`, before it asks for a snapshot.
+/// The options that a replica announces with `REPLCONF` before requesting a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Announced {
-    /// It wants a snapshot, and no writes after it.
+    /// Whether the replica wants only a snapshot, without the subsequent stream of writes.
     pub only_snapshot: bool,
-    /// It wants only the libraries of functions.
+    /// Whether the replica wants only the function libraries.
     pub only_functions: bool,
-    /// It recognizes the end of a snapshot of unknown length.
+    /// Whether the replica can detect the end of a snapshot whose length is not known in advance.
     pub finds_end: bool,
-    /// It is a server of ours, which keeps values of module types, or stops at an unknown one.
+    /// Whether the replica is an Aryavarth server, which preserves module-type values or stops if
+    /// it meets an unknown type.
     pub has_module_types: bool,
-    /// The format in which it reads deadlines of hash fields, if it is known to keep them.
+    /// The RDB format in which the replica reads hash field expiration times, if it is known to
+    /// support them.
     pub format: Option<aryavarth_types::rdb::Format>,
     /// The port on which the replica listens.
     pub port: u16,
@@ -25,12 +28,12 @@ impl Session {
         self.announced
     }
 
-    /// Records options of `REPLCONF`.
+    /// Records the options that the replica sent with `REPLCONF`.
     pub fn announce(&mut self, announced: Announced) {
         self.announced = announced;
     }
 
-    /// Records the host under which Sentinels reach the replica.
+    /// Records the host at which Sentinels can reach the replica.
     pub fn announce_host(&mut self, host: Box<str>) {
         self.announced_host = Some(host);
     }
@@ -39,25 +42,26 @@ impl Session {
         self.announced_host.take()
     }
 
-    /// Sends a snapshot as the last reply.
+    /// Starts sending a snapshot, after which the connection is closed.
     pub fn send_snapshot(&mut self, snapshot: Transfer) {
         self.transfer = Some(snapshot);
         self.close();
     }
 
-    /// Sends the stream of changes, and no more replies: they would become a part of it.
+    /// Starts sending the replication stream. Replies are turned off because they would corrupt the
+    /// stream.
     pub fn send_stream(&mut self, stream: Transfer) {
         self.transfer = Some(stream);
         self.replies = ReplyMode::Off;
     }
 
-    /// Whether the client receives a snapshot or the stream of changes.
+    /// Returns whether the client is receiving a snapshot or the replication stream.
     #[inline]
     pub fn has_transfer(&self) -> bool {
         self.transfer.is_some()
     }
 
-    /// More of the snapshot or stream, if any is ready.
+    /// Returns the next chunk of the snapshot or replication stream, if one is ready.
     pub fn next_of_transfer(&mut self) -> Option<Vec<u8>> {
         match self.transfer.as_ref()?.next() {
             Next::Piece(piece) => Some(piece),

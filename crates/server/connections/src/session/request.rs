@@ -1,4 +1,5 @@
-//! The current request of a session: its repetition, and whether its reply is sent.
+//! Session state for the current request: whether it is being retried, and whether its reply is
+//! sent.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::Session;
 use super::waiting::Waiting;
 use crate::stats::Awaited;
 
-/// `CLIENT REPLY`
+/// Whether replies are sent to the client, as set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
     #[default]
@@ -21,15 +22,16 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// What [`Session::repeat_request`] restores.
+/// The reply mode saved at the start of a request, which [`Session::repeat_request`] restores.
 pub struct BegunRequest(ReplyMode);
 
-/// What [`Session::end_script_call`] restores.
+/// The sender saved before a script calls a command, which [`Session::end_script_call`] restores.
 #[must_use]
 pub struct ScriptCall(Sender);
 
 impl Session {
-    /// Begins to evaluate a request. For a repeated one, sets `read_at` back to when it was read.
+    /// Starts processing a request. If it is a retry, resets `read_at` to the time at which it was
+    /// first read.
     #[inline]
     pub fn begin_request(&mut self, read_at: &mut Duration) -> BegunRequest {
         if let Some(first) = self.read_at.take() {
@@ -44,14 +46,15 @@ impl Session {
         BegunRequest(before)
     }
 
-    /// The request will be evaluated again, and counts once.
+    /// Prepares to retry a request, restoring the reply mode and read time so that it only counts
+    /// once.
     #[inline]
     pub fn repeat_request(&mut self, request: BegunRequest, read_at: Duration) {
         self.replies = request.0;
         self.read_at = Some(read_at);
     }
 
-    /// Forgets what the request has waited for.
+    /// Clears the wait state of the finished request.
     #[inline]
     pub fn end_request(&mut self) {
         self.waiting.end();
@@ -67,7 +70,8 @@ impl Session {
         &mut self.waiting
     }
 
-    /// Begins a command of a script. Like a forwarding node, the script needs the whole reply.
+    /// Prepares the session for a command called from a script. The sender is treated as a
+    /// forwarding node because the script needs the complete reply.
     #[inline]
     pub fn begin_script_call(&mut self) -> ScriptCall {
         let sender = self.sender;
@@ -82,59 +86,63 @@ impl Session {
         self.sender = call.0;
     }
 
-    /// Another node answers the request. `awaited` is `None` if its wait is not measured.
+    /// Records that the request is being forwarded to another node. `awaited` is `None` if its
+    /// latency is not measured.
     pub fn begin_forwarding(&mut self, awaited: Option<Awaited>) {
         self.forwarded = awaited;
     }
 
-    /// Returns the forwarded request whose wait is measured, if there is one.
+    /// Finishes a forwarded request, and returns its timing information if its latency is being
+    /// measured.
     #[inline]
     pub fn end_forwarding(&mut self) -> Option<Awaited> {
         self.forwarded.take()
     }
 
-    /// Records that a request has found a large collection, so that the next ones may, too.
+    /// Records that a request accessed a large collection, as a hint that the next ones will too.
     #[inline]
     pub fn expect_elements(&mut self) {
         self.uses_elements = true;
     }
 
-    /// Whether a request has found a large collection since the last call.
+    /// Returns whether a request has accessed a large collection since the last call.
     #[inline]
     pub fn take_expects_elements(&mut self) -> bool {
         std::mem::take(&mut self.uses_elements)
     }
 
-    /// Whether the reply to the current request is sent.
+    /// Returns whether the reply to the current request should be sent.
     #[inline]
     pub fn wants_reply(&self) -> bool {
         self.replies == ReplyMode::On
     }
 
-    /// `CLIENT REPLY`. Skipping has no effect while replies are off.
+    /// Sets the `CLIENT REPLY` mode. `SKIP` has no effect while replies are off.
     pub fn switch_replies(&mut self, mode: ReplyMode) {
         if mode != ReplyMode::SkipNext || self.replies != ReplyMode::Off {
             self.replies = mode;
         }
     }
 
-    /// Called after a command whose reply was too long, and was removed. Its client is disconnected,
-    /// as in Redis. A command that has written is undone instead.
+    /// Handles a reply that was discarded for being too long by disconnecting the client, as Redis
+    /// does. Commands that have written are rolled back instead.
     ///
     /// # Errors
-    /// If another node waits for the reply.
+    /// Fails instead of disconnecting if the reply is awaited by another node.
     pub fn end_with_long_reply(&mut self) -> CommandResult {
         if self.sender != Sender::Client {
             return Err(LONG_REPLY);
         }
-        // With `CLIENT REPLY OFF`, the reply is never sent.
+        // With `CLIENT REPLY OFF`, the reply would never have been sent, so the connection can stay
+        // open.
         if self.replies == ReplyMode::On {
             (self.overflows, self.closing) = (true, true);
         }
         Ok(())
     }
 
-    /// Whether a reply was cut off, so that the connection ends after the earlier replies.
+    /// Returns whether a reply exceeded the output limit, in which case the connection closes after
+    /// the earlier replies are sent.
     #[inline]
     pub fn has_overflowed(&self) -> bool {
         self.overflows

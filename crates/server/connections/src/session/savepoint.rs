@@ -1,5 +1,6 @@
-//! The state of a session before a transaction. A client that gets an error for `EXEC` has seen no
-//! reply to `HELLO` or `SUBSCRIBE`, so it expects that state.
+//! Saves a session's state before a transaction so that it can be rolled back. If `EXEC` fails, the
+//! client never sees the replies to queued commands such as `HELLO` or `SUBSCRIBE`, so it expects
+//! the session to be unchanged.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,12 +21,14 @@ pub(super) struct Savepoint {
     names: Names,
     no_evict: bool,
     no_touch: bool,
-    /// Each subscription that has begun or ended since. A client may have too many to copy all.
+    /// The subscriptions added or removed since the savepoint. Only changes are recorded, because a
+    /// client may have too many subscriptions to copy.
     toggled: Vec<Subscription>,
 }
 
 impl Session {
-    /// The caller must [release](Session::release_savepoint) it, or let the notifier roll back.
+    /// Saves the session's current state. The caller must later
+    /// [release](Session::release_savepoint) the savepoint or roll back to it through the notifier.
     pub fn set_savepoint(&mut self) {
         let names = Names::clone(&self.client.names());
         self.savepoint = Some(Box::new(Savepoint {
@@ -41,7 +44,7 @@ impl Session {
         }));
     }
 
-    /// Keeps the changes since the savepoint.
+    /// Discards the savepoint, keeping all changes made since it was set.
     pub fn release_savepoint(&mut self) {
         self.savepoint = None;
     }
@@ -50,14 +53,15 @@ impl Session {
         self.subscriptions().is_some_and(|all| all.contains(kind, name))
     }
 
-    /// Records that a subscription has begun or ended.
+    /// Records that a subscription was added or removed, so that a rollback can undo it.
     pub(crate) fn note_toggled(&mut self, kind: Kind, name: &[u8]) {
         if let Some(savepoint) = &mut self.savepoint {
             savepoint.toggled.push((kind, name.into()));
         }
     }
 
-    /// Returns to the savepoint, if any. The caller must toggle the returned subscriptions.
+    /// Restores the state saved in the savepoint, if any. Returns the subscriptions that the caller
+    /// must toggle to complete the rollback.
     pub(crate) fn roll_back(&mut self) -> Vec<Subscription> {
         let Some(saved) = self.savepoint.take() else { return Vec::new() };
         let Savepoint {

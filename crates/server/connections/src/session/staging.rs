@@ -1,4 +1,5 @@
-//! The claim of a connection or a thread to the staged databases. The server's `replacement` uses it.
+//! A connection's or thread's claim on the staging databases, into which the server's `replacement`
+//! module loads a new dataset.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,22 +14,24 @@ use parking_lot::Mutex;
 
 use super::Session;
 
-/// New data that is being loaded beside the old. Dropping this discards that data.
+/// A new dataset that is being loaded alongside the current one. Dropping this value discards the
+/// staged data.
 #[derive(Debug)]
 pub struct Staging {
-    /// A random number that names the replacement in its mark.
+    /// A random ID that identifies this replacement in its stored marker.
     id: u64,
     /// The entries of the new catalog.
     catalog: Mutex<Vec<Entry>>,
-    /// The database in which the next `REPLACEDATA ADD` begins.
+    /// The database that is selected at the start of the next `REPLACEDATA ADD`.
     database: Mutex<Database>,
-    /// The bytes of `REPLACEDATA PART` that precede those of the next `ADD`.
+    /// Data buffered by `REPLACEDATA PART`, to be prepended to the payload of the next `ADD`.
     parts: Mutex<Parts>,
-    /// Since when the server waits for the next `REPLACEDATA` of the client, by the monotonic clock.
+    /// The monotonic time since which the server has been waiting for the client's next
+    /// `REPLACEDATA`.
     idle_since: Mutex<Option<Duration>>,
-    /// Bytes of all commands so far.
+    /// Total size of the commands loaded so far, in bytes.
     bytes: AtomicU64,
-    /// Bytes of the longest command so far.
+    /// Size of the longest command loaded so far, in bytes.
     longest: AtomicU64,
     has_ended: AtomicBool,
 }
@@ -36,7 +39,7 @@ pub struct Staging {
 #[derive(Debug, Default)]
 struct Parts {
     bytes: Vec<u8>,
-    /// They count as memory of clients.
+    /// The reservation that charges the buffered bytes to client memory.
     memory: Option<Held>,
 }
 
@@ -63,8 +66,8 @@ impl Staging {
         self.longest.load(Ordering::Relaxed)
     }
 
-    /// Adds an entry to the new catalog, if `check` accepts it beside the others. Ignores a
-    /// duplicate, as each master of a Redis Cluster sends all libraries.
+    /// Adds an entry to the new catalog if `check` finds it compatible with the existing entries.
+    /// Duplicates are ignored because every master of a Redis Cluster sends all function libraries.
     pub fn add_entry(
         &self,
         entry: Entry,
@@ -82,12 +85,12 @@ impl Staging {
         self.catalog.lock()
     }
 
-    /// Bytes of the parts that wait for their `ADD`.
+    /// Returns the number of bytes buffered for the next `REPLACEDATA ADD`.
     pub fn parts_length(&self) -> usize {
         self.parts.lock().bytes.len()
     }
 
-    /// Appends a part, which counts as memory of clients.
+    /// Buffers the payload of a `REPLACEDATA PART` and charges it to client memory.
     pub fn keep_part(&self, bytes: &[u8], memory: &Arc<ClientMemory>) {
         let mut parts = self.parts.lock();
         parts.memory = None;
@@ -95,15 +98,16 @@ impl Staging {
         parts.bytes.extend_from_slice(bytes);
     }
 
-    /// Passes the parts to `load`, with the database in which they begin; it leaves there the one in
-    /// which they end. They count as memory until it returns, for the copy that it makes.
+    /// Passes the buffered bytes to `load` along with the selected database, which `load` updates.
+    /// The bytes stay charged to client memory until `load` returns, to account for the copy that
+    /// it makes.
     pub fn load_parts<R>(&self, load: impl FnOnce(Vec<u8>, &mut Database) -> R) -> R {
         let mut database = self.database.lock();
         let Parts { bytes, memory: _memory } = std::mem::take(&mut *self.parts.lock());
         load(bytes, &mut database)
     }
 
-    /// The server waits for the next `REPLACEDATA` of the client.
+    /// Starts the idle timer while the server waits for the client's next `REPLACEDATA`.
     pub fn begin_idle(&self, now: Duration) {
         *self.idle_since.lock() = Some(now);
     }
@@ -116,7 +120,7 @@ impl Staging {
         self.idle_since.lock().is_some_and(|since| now > since + timeout)
     }
 
-    /// Accepts no more data. Data that is not committed is discarded.
+    /// Stops accepting data and discards anything that has not been committed.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
         *self.parts.lock() = Parts::default();
@@ -128,7 +132,8 @@ impl Staging {
 }
 
 impl Session {
-    /// Keeps the claim to a replacement until it is taken, or the session is reset or dropped.
+    /// Attaches a replacement to the session, which holds it until it is taken or the session is
+    /// reset or dropped.
     pub fn begin_staging(&mut self, staging: Arc<Staging>) {
         self.staging = Some(staging);
     }
@@ -137,7 +142,7 @@ impl Session {
         self.staging.as_ref()
     }
 
-    /// Takes the replacement to commit or abort it. It no longer waits for the client.
+    /// Detaches the replacement so that it can be committed or aborted, and stops its idle timer.
     pub fn take_staging(&mut self) -> Option<Arc<Staging>> {
         self.staging.take().inspect(|staging| staging.end_idle())
     }

@@ -13,11 +13,12 @@ use super::Session;
 #[derive(Default)]
 pub struct Transaction {
     queue: Vec<(&'static Spec, OwnedRequest)>,
-    /// Whether a command was refused. Then `EXEC` fails.
+    /// Whether a command was rejected while being queued, which makes `EXEC` fail.
     has_errors: bool,
-    /// The database of the last queued `SELECT`, for the permissions of later commands.
+    /// The database chosen by the last queued `SELECT`, used to check the permissions of later
+    /// commands.
     selected: Option<Database>,
-    /// Memory of the queue, in bytes.
+    /// Memory used by the queued commands, in bytes.
     memory: usize,
 }
 
@@ -46,7 +47,7 @@ impl Transaction {
         self.commands().any(|(spec, _)| spec.may_write())
     }
 
-    /// Whether one of the commands has this flag.
+    /// Returns whether any queued command has `flag`.
     pub fn has(&self, flag: Flags) -> bool {
         self.commands().any(|(spec, _)| spec.flags.contains(flag))
     }
@@ -61,25 +62,26 @@ impl Transaction {
         self.memory
     }
 
-    /// Counts more bytes as memory of the queue.
+    /// Adds `bytes` to the memory charged to the transaction.
     pub fn charge(&mut self, bytes: usize) {
         self.memory += bytes;
     }
 }
 
 impl Session {
-    /// `MULTI`
+    /// Starts queuing commands, as requested by `MULTI`.
     pub fn begin_transaction(&mut self) {
         self.resume_transaction(Transaction::default());
     }
 
-    /// Continues a transaction that was ended, so that its `EXEC` can run later.
+    /// Reinstates a transaction that was taken from the session, so that its `EXEC` can be retried
+    /// later.
     pub fn resume_transaction(&mut self, transaction: Transaction) {
         self.client.queued.store(transaction.queue.len() as i64, Ordering::Relaxed);
         self.transaction = Some(transaction);
     }
 
-    /// Returns the transaction, to run or discard it.
+    /// Takes the open transaction so that the caller can execute or discard it.
     pub fn end_transaction(&mut self) -> Option<Transaction> {
         self.client.queued.store(-1, Ordering::Relaxed);
         self.transaction.take()
@@ -103,21 +105,23 @@ impl Session {
         }
     }
 
-    /// Makes `EXEC` fail, if there is a transaction.
+    /// Marks the open transaction, if any, so that `EXEC` will fail.
     pub fn fail_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.has_errors = true;
         }
     }
 
-    /// Records a queued `SELECT`, for the permissions of later commands.
+    /// Records a queued `SELECT`, so that later commands are checked for permission in the right
+    /// database.
     pub fn select_in_transaction(&mut self, database: Database) {
         if let Some(transaction) = &mut self.transaction {
             transaction.selected = Some(database);
         }
     }
 
-    /// The database that the next command will use: a queued `SELECT` counts.
+    /// Returns the database that the next command will use, taking any queued `SELECT` into
+    /// account.
     #[inline]
     pub fn next_database(&self) -> Database {
         self.transaction().and_then(|it| it.selected).unwrap_or(self.database)
@@ -134,17 +138,17 @@ impl Session {
         outcome
     }
 
-    /// The commands that `MULTI` has queued.
+    /// Returns the commands queued since `MULTI`.
     pub fn queued(&self) -> impl Iterator<Item = (&'static Spec, Args<'_>)> {
         self.transaction.iter().flat_map(Transaction::commands)
     }
 
-    /// The keys of the commands that `MULTI` has queued.
+    /// Returns the keys of all commands queued since `MULTI`.
     pub fn queued_keys(&self) -> Vec<&[u8]> {
         self.transaction.as_ref().map_or_else(Vec::new, Transaction::keys)
     }
 
-    /// Whether a command may change data. `EXEC` may if one of its commands may.
+    /// Returns whether a command may modify data. For `EXEC`, this depends on the queued commands.
     #[inline]
     pub fn may_write(&self, spec: &Spec) -> bool {
         spec.may_write()

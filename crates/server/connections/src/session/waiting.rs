@@ -1,4 +1,5 @@
-//! What the next command of a session has waited for, and the leadership that it relies on.
+//! State that persists while a command waits and is retried, and the shard leadership on which the
+//! command relies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,56 +9,58 @@ use aryavarth::Term;
 use aryavarth_keyspace::handles::tally::Tally;
 use aryavarth_topology::ShardId;
 
-/// Maximum number of fetches for one request. Each attempt finds only the misses that do not depend on
-/// others.
+/// Maximum number of disk fetch rounds per request. Several may be needed, because each attempt
+/// only discovers the cache misses that do not depend on other missing records.
 const MAX_FETCHES: u8 = 32;
 
-/// The leadership that a command relies on.
+/// The shard leadership that must still hold for a command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NeededLeadership {
-    /// The command has no keys, or this is a single server.
+    /// No leadership is needed, because the command has no keys or the server is standalone.
     None,
-    /// The leadership of a shard.
+    /// This node must still lead the given shard in the given term.
     Of(Leading),
 }
 
-/// A leadership, and the version of the slot map.
+/// Identifies one term of a shard's leadership, together with the version of the slot map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leading {
     pub shard: ShardId,
     pub term: Term,
-    /// Number of splits of shards at the time.
+    /// Number of shard splits when the leadership was checked, which serves as the slot map's
+    /// version.
     pub splits: u32,
 }
 
-/// What the next command of a session has waited for.
+/// Records what a session's current command has waited for, across all its attempts to run.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// When it began to wait for a leader.
+    /// The time at which the command started waiting for a leader.
     since: Option<Duration>,
-    /// The number of changes of routes at the last such wait, also of an earlier command.
+    /// The route change counter as of the session's last wait for a leader, which may belong to an
+    /// earlier command.
     route_changes: u32,
-    /// The confirmation of the leadership that it has requested.
+    /// The leadership confirmation that the command has requested, if any.
     confirmation: Option<Arc<Confirmation>>,
-    /// Whether the command has found a large collection on a follower. It then runs again with the
-    /// records locked, so that all of them belong to the same moment.
+    /// Whether the command encountered a large collection on a follower. If so, it is retried with
+    /// the records locked so that it reads a consistent snapshot.
     reads_elements: bool,
-    /// Number of keys that an unfinished `WATCH` has passed.
+    /// Number of keys that an interrupted `WATCH` has already processed.
     watched: usize,
-    /// How often records were fetched from the disk for it.
+    /// Number of times that records were fetched from disk for the command.
     fetches: u8,
-    /// How often it has waited for the repair of a corrupt record.
+    /// Number of times that the command has waited for a corrupt record to be repaired.
     repairs: u8,
-    /// What its earlier runs have added to the statistics.
+    /// The statistics already recorded by earlier attempts of the command.
     tally: Tally,
-    /// Set if the command was admitted, and then delayed.
+    /// Set if the simulation delayed the command after admitting it.
     #[cfg(feature = "simulated-cluster")]
     delayed: Option<NeededLeadership>,
 }
 
 impl Waiting {
-    /// Called after each command. A confirmation is valid for a single command, even if it was not
-    /// needed.
+    /// Resets the state after each command. This discards even an unused leadership confirmation,
+    /// because it is only valid for the command that requested it.
     #[inline]
     pub(super) fn end(&mut self) {
         self.confirmation = None;
@@ -68,24 +71,24 @@ impl Waiting {
         self.tally = Tally::default();
     }
 
-    /// Counts a wait for a repair. Returns the number of earlier ones.
+    /// Records a wait for a corrupt record's repair, and returns the number of earlier such waits.
     pub fn count_repair(&mut self) -> u8 {
         let earlier = self.repairs;
         self.repairs = earlier.saturating_add(1);
         earlier
     }
 
-    /// Begins or continues to wait for a leader. Returns how long the command has waited.
+    /// Starts or continues waiting for a leader, and returns how long the command has waited.
     pub fn wait_for_leader(&mut self, now: Duration) -> Duration {
         now.saturating_sub(*self.since.get_or_insert(now))
     }
 
-    /// Records the number of changes of routes, and returns the previous one.
+    /// Stores the current route change counter and returns its previous value.
     pub fn replace_route_changes(&mut self, count: u32) -> u32 {
         std::mem::replace(&mut self.route_changes, count)
     }
 
-    /// `None` unless the command waits for a leader.
+    /// Returns how long the command has been waiting for a leader, or `None` if it is not waiting.
     pub fn time_without_leader(&self, now: Duration) -> Option<Duration> {
         self.since.map(|since| now.saturating_sub(since))
     }
@@ -95,7 +98,7 @@ impl Waiting {
         self.since = None;
     }
 
-    /// Makes the next runs of the command lock the records of the follower.
+    /// Makes later attempts of the command lock the follower's records.
     #[inline]
     pub fn require_records_lock(&mut self) {
         self.reads_elements = true;
@@ -106,7 +109,8 @@ impl Waiting {
         self.reads_elements
     }
 
-    /// Interrupts a `WATCH` after `passed` keys. Its next run continues there.
+    /// Records that `WATCH` was interrupted after `passed` keys, so that its next attempt resumes
+    /// from there.
     pub fn interrupt_watch(&mut self, passed: usize) {
         self.watched = passed;
     }
@@ -115,7 +119,8 @@ impl Waiting {
         self.watched
     }
 
-    /// Keeps what an undone run has added to the statistics, so that it counts once.
+    /// Saves the statistics recorded by a rolled-back attempt, so that the retry does not count
+    /// them twice.
     #[inline]
     pub fn note_undone_run(&mut self, tally: Tally) {
         self.tally = tally.for_next_run();
@@ -126,7 +131,7 @@ impl Waiting {
         self.tally
     }
 
-    /// Records that records are fetched from the disk for the command.
+    /// Counts one round of fetching records from disk for the command.
     pub fn note_fetch(&mut self) {
         self.fetches += 1;
     }
@@ -136,25 +141,26 @@ impl Waiting {
         self.fetches > 0
     }
 
-    /// Makes the next run of the command one that may wait for the disk.
+    /// Uses up the fetch attempts, so that the command's next run is allowed to block on the disk.
     pub fn end_attempts(&mut self) {
         self.fetches = MAX_FETCHES;
     }
 
-    /// Whether the command must now run where it may wait for the disk.
+    /// Returns whether the fetch attempts are exhausted, so that the command must run where it can
+    /// block on the disk.
     #[inline]
     pub fn has_fetched_enough(&self) -> bool {
         self.fetches >= MAX_FETCHES
     }
 
-    /// Begins to wait for the confirmation that this node may answer for a shard.
+    /// Starts waiting for confirmation that this node may serve `shard`.
     pub fn request_confirmation(&mut self, shard: ShardId) -> Arc<Confirmation> {
         let confirmation = Arc::new(Confirmation { shard, is_given: AtomicBool::new(false) });
         self.confirmation = Some(Arc::clone(&confirmation));
         confirmation
     }
 
-    /// Takes the requested confirmation. Returns whether it was given.
+    /// Consumes the requested confirmation, and returns whether it was granted for `shard`.
     pub fn take_confirmation(&mut self, shard: ShardId) -> bool {
         self.confirmation.take().is_some_and(|confirmation| {
             confirmation.shard == shard && confirmation.is_given.load(Ordering::Acquire)
@@ -162,7 +168,7 @@ impl Waiting {
     }
 }
 
-/// Whether this node may answer for a shard.
+/// A shared flag that is set once this node is confirmed as allowed to serve a shard.
 #[derive(Debug)]
 pub struct Confirmation {
     shard: ShardId,
@@ -177,7 +183,7 @@ impl Confirmation {
 
 #[cfg(feature = "simulated-cluster")]
 impl Waiting {
-    /// Delays a command that was admitted under a leadership.
+    /// Marks an admitted command as delayed, saving the leadership under which it was admitted.
     pub fn delay(&mut self, needed: NeededLeadership) {
         self.delayed = Some(needed);
     }

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 
 use super::Session;
 
-/// Memory of a watched key in addition to its bytes: its entry here, and its entry in the write path.
+/// Memory overhead of a watched key in bytes, excluding its name. It covers the entries in both the
+/// session and the write path.
 const OVERHEAD: usize = 160;
 
 /// A watched key.
@@ -20,18 +21,19 @@ const OVERHEAD: usize = 160;
 pub struct Watched {
     /// The shard queue that detects writes to the key.
     pub queue_id: QueueId,
-    /// When the value expires that the key had at `WATCH`; `None` if it does not expire.
+    /// The key's expiration time when it was watched, or `None` if it had none.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// Names a watch that another node keeps.
+/// Identifies `WATCH` state that is held on another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     pub node: NodeId,
     pub number: u64,
 }
 
-/// The ticket of a client, shared with the task that forwards its `WATCH`. Empty if the watch is lost.
+/// A client's ticket for a remote watch, shared with the task that forwards its `WATCH`. It is
+/// empty if the watch has been lost.
 #[derive(Clone, Debug, Default)]
 pub struct RemoteWatch(Arc<Mutex<Option<Ticket>>>);
 
@@ -45,16 +47,18 @@ impl RemoteWatch {
 pub struct WatchedKeys {
     by_key: HashMap<(Database, Box<[u8]>), Watched>,
     memory: usize,
-    /// When the first of their values expires.
+    /// The earliest expiration time among the watched keys.
     first_end: Option<UnixMillis>,
     /// Set if another node watches keys for this client.
     remote: Option<RemoteWatch>,
-    /// The number under which the watch outlives its session, which serves another node.
+    /// For a session that serves another node, the ID under which the watch is parked so that it
+    /// outlives the session.
     parking: Option<u64>,
 }
 
 impl WatchedKeys {
-    /// Records that another node watches `keys`. Keeps only the first one, which names their shard.
+    /// Records that another node is watching `keys`. Only the first key is stored, since it is
+    /// enough to identify the shard.
     fn insert_remote(
         &mut self,
         database: Database,
@@ -73,7 +77,7 @@ impl WatchedKeys {
         self.remote.is_some()
     }
 
-    /// The caller must use the ticket or release it.
+    /// Takes the ticket for the remote watch, if any. The caller must either use or release it.
     pub fn take_ticket(&self) -> Option<Ticket> {
         self.remote.as_ref()?.0.lock().take()
     }
@@ -86,24 +90,24 @@ impl WatchedKeys {
         WatchedKeys { parking: None, ..self }
     }
 
-    /// Adds a key that is not among them.
+    /// Adds a key, which must not be watched already.
     fn insert(&mut self, database: Database, key: &[u8], watched: Watched) {
         self.memory += key.len() + OVERHEAD;
         self.first_end = self.first_end.into_iter().chain(watched.expires_at).min();
         self.by_key.insert((database, key.into()), watched);
     }
 
-    /// Whether the key is watched.
+    /// Returns whether `key` is watched in `database`.
     pub fn contains(&self, database: Database, key: &[u8]) -> bool {
         self.by_key.contains_key(&(database, key.into()))
     }
 
-    /// All keys, in no order.
+    /// Iterates over the watched keys in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (Database, &[u8], Watched)> {
         self.by_key.iter().map(|((database, key), watched)| (*database, &**key, *watched))
     }
 
-    /// When the first of the values expires that the keys had at `WATCH`.
+    /// Returns the earliest expiration time that any of the keys had when it was watched.
     pub fn first_end(&self) -> Option<UnixMillis> {
         self.first_end
     }
@@ -117,7 +121,8 @@ impl WatchedKeys {
         self.by_key.is_empty()
     }
 
-    /// Bytes of memory that they take, here and in the write path.
+    /// Returns the memory, in bytes, that the watched keys use in the session and in the write
+    /// path.
     #[inline]
     pub fn memory(&self) -> usize {
         self.memory
@@ -130,7 +135,7 @@ impl Session {
         &self.watched
     }
 
-    /// The flag that a write to a watched key raises.
+    /// Returns the flag that is set when a watched key is modified.
     #[inline]
     pub fn watch_flag(&self) -> &WatchFlag {
         &self.watch_flag
@@ -142,13 +147,13 @@ impl Session {
         self.client.watched.store(self.watched.len(), Ordering::Relaxed);
     }
 
-    /// The watch will outlive this session under `number`.
+    /// Arranges for the watch to be parked under the ID `number` when this session closes.
     pub fn park_watch_as(&mut self, number: u64) {
         self.watched.parking = Some(number);
     }
 
-    /// Takes the watched keys with their flag. The caller has to
-    /// unwatch them.
+    /// Takes the watched keys and their modification flag. The caller must unregister them from the
+    /// write path.
     pub fn take_watched(&mut self) -> (WatchedKeys, WatchFlag) {
         self.client.watched.store(0, Ordering::Relaxed);
         (std::mem::take(&mut self.watched), std::mem::take(&mut self.watch_flag))
@@ -160,9 +165,10 @@ impl Session {
         self.watch_flag = flag;
     }
 
-    /// Records that another node watches `keys`, which are not empty.
+    /// Records that another node is watching `keys`, which must not be empty.
     pub fn watch_remotely(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
-        // This node sees no writes to them, so the transaction must not run here.
+        // This node cannot see writes to these keys, so raise the flag to prevent the transaction
+        // from running here.
         self.watch_flag.raise();
         self.client.watched.fetch_add(keys.len(), Ordering::Relaxed);
         self.watched.insert_remote(self.database, keys, queue_id)

@@ -1,8 +1,9 @@
-//! Finds the keys that commands use most, from a sample of the commands.
+//! Detects hot keys by sampling commands.
 //!
-//! A key has one of a fixed number of counters, by its hash. A use of the counter's key adds one. A
-//! use of another key subtracts one, and takes the counter over at zero. So a key keeps its counter
-//! if it has more uses than all other keys of that counter together.
+//! Each key hashes to one of a fixed number of counters, and each counter runs a majority vote. An
+//! access to the counter's current key increments it, while an access to any other key decrements
+//! it. Once the counter is zero, the next key takes it over. A key is therefore guaranteed to hold
+//! its counter if it is accessed more often than all other keys that share the counter combined.
 
 use aryavarth_topology::Database;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -10,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// One command in this many is sampled.
 pub const SAMPLE_INTERVAL: u64 = 64;
 const COUNTERS: usize = 1024;
-/// Maximum number of bytes that are kept of a key.
+/// Maximum number of bytes of a key's name that are stored.
 const MAX_NAME: usize = 256;
 
-/// Whether the command with this number is sampled. The golden ratio spreads the samples evenly
-/// over the commands of a workload that repeats itself.
+/// Returns whether the command with this sequence number is sampled. Golden-ratio hashing spreads
+/// the samples evenly even if the workload is periodic.
 #[inline]
 pub fn is_sampled(number: u64) -> bool {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / SAMPLE_INTERVAL
@@ -22,14 +23,14 @@ pub fn is_sampled(number: u64) -> bool {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BusyKey {
-    /// Of the database and the whole key.
+    /// A hash of the database number and the full key.
     pub hash: u64,
     pub database: Database,
-    /// The start of the key.
+    /// The key's name, truncated to `MAX_NAME` bytes.
     pub name: Vec<u8>,
     /// The length of the whole key.
     pub length: usize,
-    /// A lower bound of its sampled uses.
+    /// A lower bound on the number of sampled accesses to the key.
     pub samples: u64,
 }
 
@@ -58,7 +59,8 @@ impl KeyCounters {
     }
 }
 
-/// Adds up the samples of equal keys. Returns the `count` busiest keys, the busiest first.
+/// Merges the samples of identical keys, and returns the `count` most accessed keys in descending
+/// order.
 pub fn busiest(keys: impl Iterator<Item = BusyKey>, count: usize) -> Vec<BusyKey> {
     let mut keys: Vec<BusyKey> = keys.collect();
     keys.sort_unstable_by_key(|key| key.hash);

@@ -1,4 +1,4 @@
-//! Records what is slow: for `SLOWLOG`, for `LATENCY`, and in the log.
+//! Records slow operations for `SLOWLOG`, `LATENCY` and the server log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +61,8 @@ impl Diagnostics {
         }
     }
 
-    /// Records how long a client waited for the reply to a write, if that exceeds the threshold.
-    /// `words` is the command as `SLOWLOG` shows it.
+    /// Adds a write to the slow log if its reply latency exceeds the threshold. `words` holds the
+    /// arguments as `SLOWLOG` shows them.
     pub fn note_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
         if self.config.hot().slow_from().is_some_and(|from| wait >= from) {
             self.note_slow(wait, slow_command(client, words));
@@ -85,8 +85,8 @@ impl Diagnostics {
     }
 }
 
-/// An entry for `SLOWLOG`.
-/// Its id, its duration and the name of its command are set once it is known to be slow.
+/// Creates a `SLOWLOG` entry. Its ID, duration and command name are filled in later, once the
+/// command is known to be slow.
 pub fn slow_command(client: &Client, words: OwnedRequest) -> SlowCommand {
     let names = client.names();
     SlowCommand {

@@ -1,9 +1,10 @@
-//! Structured lines of the log about clients: slow commands, latency spikes, and administrative
-//! changes with their author.
+//! Structured log events about clients: slow commands, latency spikes, and an audit trail of
+//! administrative changes.
 //!
 //! # Invariants
-//! - No line has a password, a key or a value.
-//! - Each kind of line has its own rate limit, so that slow commands cannot displace a change.
+//! - No log line contains a password, a key or a value.
+//! - Each kind of event has its own rate limit, so a flood of slow commands cannot suppress an
+//!   audit entry.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub struct EventLog {
 #[derive(Debug)]
 pub struct Change {
     pub command: &'static str,
-    /// Without secrets.
+    /// The command's arguments, with secrets redacted.
     pub arguments: String,
     pub user: String,
     pub address: String,
@@ -41,7 +42,7 @@ impl Default for EventLog {
         EventLog {
             slow_commands: rare(),
             latency_spikes: rare(),
-            // A script that sets up a server must fit into one burst.
+            // The burst must be large enough to log every command of a server setup script.
             changes: RateLimit::new(1000, Duration::from_millis(100)),
             logins: RateLimit::new(100, Duration::from_secs(1)),
         }
@@ -49,7 +50,8 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// The line names the entry of `SLOWLOG`, which has the arguments.
+    /// Logs a slow command. The line omits the arguments but includes the ID of the `SLOWLOG` entry
+    /// that contains them.
     pub fn slow_command(&self, slow: &SlowCommand) {
         let Some(Permit { suppressed }) = permit(&self.slow_commands) else { return };
         tracing::info!(
@@ -63,7 +65,7 @@ impl EventLog {
         );
     }
 
-    /// `event` is a name of `LATENCY`.
+    /// Logs a latency spike. `event` is the event name used by the `LATENCY` command.
     pub fn latency_spike(&self, event: &'static str, took: Duration) {
         let Some(Permit { suppressed }) = permit(&self.latency_spikes) else { return };
         tracing::info!(event, milliseconds = took.as_millis() as u64, suppressed, "latency spike");
@@ -73,7 +75,8 @@ impl EventLog {
         let Some(Permit { suppressed }) = permit(&self.changes) else { return };
         let (outcome, arguments) = match outcome {
             Outcome::Succeeded => ("ok", Some(change.arguments.as_str())),
-            // After a typing error, a password can be in any place.
+            // Omit the arguments of a failed command, because a typo could put a password in any
+            // position.
             Outcome::Failed => ("failed", None),
         };
         tracing::info!(

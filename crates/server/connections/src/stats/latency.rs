@@ -1,4 +1,4 @@
-//! Slow commands for `SLOWLOG`, and slow events for `LATENCY`.
+//! Stores the slow commands reported by `SLOWLOG` and the latency spikes reported by `LATENCY`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 
 use crate::stats::redact::redacted;
 
-/// Maximum number of samples kept of an event, as in Redis.
+/// Maximum number of samples kept per latency event, as in Redis.
 const SAMPLES: usize = 160;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Seconds since 1970.
+    /// When the sample was taken, in seconds since the Unix epoch.
     pub at: u64,
     /// The delay in milliseconds.
     pub millis: u64,
 }
 
-/// The delays of one event.
+/// The latency history of one event type.
 #[derive(Clone, Debug, Default)]
 pub struct Series {
-    /// The newest ones, oldest first; one a second at most.
+    /// The most recent samples, oldest first, with at most one per second.
     pub samples: VecDeque<Sample>,
-    /// The longest ever, in milliseconds.
+    /// The highest latency ever recorded for the event, in milliseconds.
     pub longest: u64,
 }
 
@@ -57,7 +57,8 @@ impl Latency {
         self.events.lock().clone()
     }
 
-    /// Forgets the named events, or all if none is named. Returns how many.
+    /// Clears the history of the named events, or of all events if `names` is empty. Returns the
+    /// number of events cleared.
     pub fn reset(&self, names: &[&[u8]]) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
@@ -68,14 +69,14 @@ impl Latency {
 
 #[derive(Clone, Debug)]
 pub struct SlowCommand {
-    /// From 0.
+    /// The entry's sequence number, starting at 0.
     pub id: u64,
-    /// Seconds since 1970.
+    /// When the command ran, in seconds since the Unix epoch.
     pub at: u64,
     pub took: Duration,
-    /// The name of the command, as in `config|get`.
+    /// The command's full name, such as `config|get`.
     pub command: &'static str,
-    /// Shortened, and without secrets.
+    /// The command's arguments, truncated and with secrets redacted.
     pub args: OwnedRequest,
     /// The client's address.
     pub peer: String,
@@ -85,7 +86,7 @@ pub struct SlowCommand {
 }
 
 impl SlowCommand {
-    /// Leaves only the name of the command.
+    /// Redacts all arguments, leaving only the command's name.
     pub fn hide_arguments(&mut self) {
         let words = self.command.split('|').chain(["(redacted)"]);
         self.args = OwnedRequest::of(words.map(str::as_bytes));
@@ -121,19 +122,19 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
-    /// The id of a new entry.
+    /// Allocates the ID for a new slow log entry.
     pub fn next_id(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Adds a command, and keeps the newest `most`.
+    /// Adds a command to the slow log, keeping only the newest `most` entries.
     pub fn note(&self, command: SlowCommand, most: usize) {
         let mut commands = self.commands.lock();
         commands.push_front(command);
         commands.truncate(most);
     }
 
-    /// The newest `count`, newest first.
+    /// Returns up to `count` of the most recent entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<SlowCommand> {
         let commands = self.commands.lock();
         commands.iter().take(count).cloned().collect()

@@ -1,4 +1,4 @@
-//! Rates: computed from totals that are recorded several times a second.
+//! Computes per-second rates from totals that are sampled several times per second.
 //!
 //! ```text
 //!  counts at  t-1.6s  t-1.5s  …  t-0.1s  t        rate = (last - first) / (t_last - t_first)
@@ -9,32 +9,33 @@ use std::time::Duration;
 
 use super::Counts;
 
-/// Number of recorded totals. With ten a second, rates are those of the last second and a half.
+/// Number of samples kept. At ten samples per second, rates cover roughly the last second and a
+/// half.
 const LOOKS: usize = 17;
 
-/// Events a second.
+/// Recent command and network throughput, per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Rates {
-    /// Commands.
+    /// Commands executed per second.
     pub commands: f64,
-    /// All received bytes.
+    /// Total bytes received per second.
     pub received: f64,
-    /// All sent bytes.
+    /// Total bytes sent per second.
     pub sent: f64,
-    /// Bytes that were received for replication.
+    /// Replication bytes received per second.
     pub replication_received: f64,
-    /// Bytes that were sent for replication.
+    /// Replication bytes sent per second.
     pub replication_sent: f64,
 }
 
-/// The last recorded totals.
+/// A sliding window of recent totals, from which rates are computed.
 #[derive(Debug, Default)]
 pub struct Sampler {
     looks: VecDeque<(Duration, Counts)>,
 }
 
 impl Sampler {
-    /// Records the totals at a moment of the monotonic clock.
+    /// Records a sample of the totals at the monotonic time `now`.
     pub fn add(&mut self, now: Duration, counts: Counts) {
         if self.looks.len() == LOOKS {
             self.looks.pop_front();
@@ -42,7 +43,7 @@ impl Sampler {
         self.looks.push_back((now, counts));
     }
 
-    /// The rates between the first and the last recorded totals.
+    /// Returns the average rates between the oldest and newest samples.
     pub fn rates(&self) -> Rates {
         let (Some((from, first)), Some((to, last))) = (self.looks.front(), self.looks.back())
         else {

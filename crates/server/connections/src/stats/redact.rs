@@ -1,4 +1,4 @@
-//! Hides passwords, user rules and the names from `rename-command` in requests that are logged.
+//! Redacts passwords, ACL rules and `rename-command` aliases from requests before they are logged.
 
 use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_resp::Args;
@@ -19,7 +19,7 @@ fn is_hidden(command: &Spec, args: Args<'_>, number: usize) -> bool {
     match command.special {
         Special::Auth => true,
         Special::Hello => is_login_of_hello(args, number),
-        // CONFIG SET name value name value: the values are the odd ones.
+        // In `CONFIG SET name value name value`, the values are at the odd indexes.
         Special::ConfigSet => number >= 3 && number % 2 == 1 && is_secret(&args[number - 1]),
         _ => {
             number >= 2
@@ -29,8 +29,8 @@ fn is_hidden(command: &Spec, args: Args<'_>, number: usize) -> bool {
     }
 }
 
-/// Whether a word is one of the two after `AUTH`. Options must be parsed from the first one on, as
-/// a user may be called `auth`.
+/// Returns whether the argument at index `number` is the user name or password of `HELLO … AUTH`.
+/// The options are parsed from the start because a user could be named `auth`.
 fn is_login_of_hello(args: Args<'_>, number: usize) -> bool {
     let mut at = 2;
     while at < args.len() {

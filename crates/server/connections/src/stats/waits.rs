@@ -1,18 +1,18 @@
-//! How long clients wait: from reading a request until its reply may be sent.
+//! Types for measuring reply latency: the time from reading a request until its reply can be sent.
 
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Read,
-    /// It may write.
+    /// A request that may modify data.
     Write,
 }
 
-/// A request whose client waits for the reply.
+/// The kind and arrival time of a request whose reply latency is being measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Awaited {
     pub kind: Kind,
-    /// When it was read, by the monotonic clock.
+    /// The monotonic time at which the request was read from the socket.
     pub read_at: Duration,
 }

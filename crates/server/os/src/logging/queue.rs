@@ -22,7 +22,8 @@ const CAPACITY: usize = 1 << 20;
 const ENTRY_OVERHEAD: usize = 128;
 /// How often [`flush`] checks the queue.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(1);
-/// [`flush`] gives up after this many checks in a row at which no line has been written.
+/// [`flush`] gives up after this many consecutive checks find that no further line has been
+/// written.
 const FLUSH_CHECKS_WITHOUT_PROGRESS: u32 = 1_000;
 /// [`flush`] gives up after this many checks even if the reader is only slow.
 const FLUSH_CHECKS: u32 = 5_000;
@@ -38,18 +39,19 @@ static ACCEPTED: AtomicU64 = AtomicU64::new(0);
 static FINISHED: AtomicU64 = AtomicU64::new(0);
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// Starts the thread that writes the log, unless it is running.
+/// Starts the log writer thread unless it is already running.
 pub(super) fn start() -> io::Result<()> {
     if SENDER.get().is_none() {
         let (sender, receiver) = mpsc::channel();
         thread::Builder::new().name("aryavarth-log".to_owned()).spawn(|| write_all(receiver))?;
-        // If another thread was faster, dropping the sender ends the new thread.
+        // If another caller won the race, dropping this sender makes the redundant thread exit.
         let _ = SENDER.set(sender);
     }
     Ok(())
 }
 
-/// Queues the output of a line of this many bytes, or drops it if the queue is full.
+/// Queues `write`, which outputs a log line of length `bytes`. The line is dropped if the queue is
+/// full.
 pub(super) fn push(bytes: usize, write: impl FnOnce() -> io::Result<()> + Send + 'static) {
     if QUEUED_BYTES.load(Ordering::Relaxed) >= CAPACITY {
         DROPPED.fetch_add(1, Ordering::Relaxed);
@@ -58,10 +60,11 @@ pub(super) fn push(bytes: usize, write: impl FnOnce() -> io::Result<()> + Send +
     }
 }
 
-/// Runs `print` on the log's thread after all earlier lines, or at once if the process has no log yet.
+/// Runs `print` on the log writer thread after all lines queued so far, or immediately if logging
+/// is not initialized yet.
 ///
-/// This is for the few messages that a server prints outside of its log, such as its greeting. They are
-/// never dropped.
+/// This is for the few messages that the server prints outside its log, such as the startup banner.
+/// They are never dropped.
 pub fn print_in_order(print: impl FnOnce() + Send + 'static) {
     let write = move || {
         print();
@@ -74,7 +77,7 @@ fn send(entry: Entry) {
     let Some(sender) = SENDER.get() else { return drop((entry.write)()) };
     QUEUED_BYTES.fetch_add(entry.bytes, Ordering::Relaxed);
     ACCEPTED.fetch_add(1, Ordering::SeqCst);
-    // The receiver lives as long as the process.
+    // Sending cannot fail, because the receiver lives as long as the process.
     let _ = sender.send(entry);
 }
 
@@ -88,7 +91,8 @@ fn write_all(entries: Receiver<Entry>) {
         } else if is_drained && dropped_lines() > reported {
             let lines = dropped_lines() - reported;
             reported += lines;
-            // Audit lines may be among the lost ones, so no log level may hide this one.
+            // The dropped lines may include audit events, so this warning must appear at every log
+            // level.
             tracing::warn!(
                 target: AUDIT,
                 lines,

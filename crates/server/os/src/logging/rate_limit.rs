@@ -1,10 +1,10 @@
-//! Limits how many lines of one kind clients can cause in the log.
+//! Rate limiting for log messages that clients can trigger.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Allows a burst of lines, and then one in each interval.
+/// A rate limiter that allows an initial burst of log lines, followed by one line per interval.
 #[derive(Debug)]
 pub struct RateLimit {
     burst: u32,
@@ -14,15 +14,15 @@ pub struct RateLimit {
 
 #[derive(Debug, Default)]
 struct Usage {
-    /// When a whole burst is allowed again, by the monotonic clock.
+    /// The monotonic time at which a full burst is allowed again.
     restored_at: Duration,
     suppressed: u64,
 }
 
-/// The permission to write a line.
+/// Permission from the rate limiter to write one log line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Permit {
-    /// Number of lines that were left out since the previous one; `None` for 0.
+    /// Number of lines suppressed since the last one that was logged, or `None` if there were none.
     pub suppressed: Option<u64>,
 }
 
@@ -31,7 +31,7 @@ impl RateLimit {
         RateLimit { burst, interval, usage: Mutex::default() }
     }
 
-    /// `None` if the line must be left out.
+    /// Returns a permit to log one line, or `None` if the line must be suppressed.
     pub fn permit(&self, now: Duration) -> Option<Permit> {
         let mut usage = self.usage.lock();
         let restored_at = usage.restored_at.max(now) + self.interval;

@@ -1,4 +1,4 @@
-//! The health of the server, for `/healthz` and `/readyz`.
+//! The liveness and readiness checks served at `/healthz` and `/readyz`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use super::ServerSlot;
 use crate::search::status::unfinished_start;
 use crate::server::Server;
 
-/// Maximum number of shards that a message names.
+/// Maximum number of shards listed individually in a health message.
 const MAX_NAMED: usize = 16;
 /// A stall that lasts this long also fails the liveness check, so that the server is restarted.
 const RESTART_AFTER_STALL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The store is being opened, or the data of a Redis is loaded.
+    /// The store is being opened, or Redis data is being loaded.
     Starting,
-    /// Clients are served.
+    /// The server is accepting client requests.
     Serving,
-    /// What was accepted is being finished.
+    /// The server is shutting down and finishing the requests that it has accepted.
     Ending,
 }
 
@@ -38,10 +38,10 @@ impl Phase {
     }
 }
 
-/// Why writes fail, or are not safe.
+/// A condition that makes writes fail or puts their durability at risk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The disk is full. Writes resume by themselves when there is space.
+    /// The disk is full. Writes resume automatically once space is available.
     DiskFull(String),
     /// The store accepts no writes until it is opened again.
     Fenced(String),
@@ -57,11 +57,11 @@ pub enum Trouble {
 pub struct Health {
     pub phase: Phase,
     pub trouble: Option<Trouble>,
-    /// Why the server cannot answer for all its shards or indexes, or must stop.
+    /// Why the server cannot serve all its shards or indexes, or why it is shutting down.
     pub problem: Option<String>,
 }
 
-/// The answer of a health check, or why it fails.
+/// The result of a health check: a status text on success, or the reason for failure.
 pub type Verdict = Result<&'static str, String>;
 
 impl Health {
@@ -71,7 +71,8 @@ impl Health {
         })
     }
 
-    /// Cheaper than [`Health::of`], which visits all replicas several times.
+    /// Returns only the current write problem, if any. This is cheaper than [`Health::of`], which
+    /// visits every replica several times.
     pub fn trouble_of(slot: &ServerSlot) -> Option<Trouble> {
         Health::with(slot, |_| None).trouble
     }
@@ -102,7 +103,8 @@ impl Health {
         Health { phase: Phase::Serving, trouble, problem }
     }
 
-    /// Liveness: whether writes are possible, or will be without a restart.
+    /// Checks liveness, which passes if the server can accept writes now or will recover without a
+    /// restart.
     pub fn is_well(&self) -> Verdict {
         match &self.trouble {
             Some(Trouble::Fenced(reason)) => Err(reason.clone()),
@@ -110,14 +112,15 @@ impl Health {
                 Err(stall.to_string())
             }
             Some(Trouble::Stalled(_)) => Ok("stalled; see /readyz"),
-            // A restart would not help, and clients are served.
+            // Backup and save failures pass the liveness check, because clients are still served
+            // and a restart would not help.
             Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
             Some(Trouble::Save(_)) => Ok("serving; save failing"),
             _ => Ok(self.phase.word()),
         }
     }
 
-    /// Readiness: whether clients should connect.
+    /// Checks readiness, which passes if clients should be sent to this server.
     pub fn is_ready(&self) -> Verdict {
         let is_full = matches!(self.trouble, Some(Trouble::DiskFull(_)));
         match (self.phase, &self.problem) {
@@ -130,8 +133,8 @@ impl Health {
     }
 }
 
-/// Why clients should not use this node: it has no cluster, some of its replicas have stopped or
-/// have no leader, or it has yet to catch up.
+/// Returns the reason why clients should avoid this node, if any: it has not joined a cluster, some
+/// of its replicas are stopped or leaderless, or it is still catching up.
 pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let view = cluster.views.newest();
     if cluster.awaits_init() {
@@ -154,7 +157,8 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let leaderless: Vec<String> = cluster
         .shards
         .groups()
-        // Clients notice neither an election in the meta group, nor a cut link to its leader.
+        // Ignore the meta group while it can have a leader, because clients are unaffected by its
+        // elections or by a broken link to its leader.
         .filter(|(shard, _)| *shard != META_GROUP || !view.may_be_led(META_GROUP))
         .filter(|(_, group)| !cluster.is_led(group))
         .map(|(shard, _)| shard.to_string())
@@ -213,7 +217,8 @@ pub fn trouble(server: &Server) -> Option<Trouble> {
         Some(error) => return Some(Trouble::Fenced(error.to_string())),
         None => {}
     }
-    // If no write waits for syncs, only the next write would report the failure.
+    // Check for failed syncs directly. If writes do not wait for syncs, the failure would otherwise
+    // only surface at the next write.
     let failed = log.metrics.failed_syncs.load(Ordering::Relaxed);
     (failed > 0)
         .then(|| Trouble::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))

@@ -1,8 +1,9 @@
-//! The host names at which the admin endpoint answers.
+//! Restricts the host names that the admin endpoint accepts, to prevent DNS rebinding.
 //!
-//! This prevents DNS rebinding: a web site lets its own domain name resolve to this server's address, so that the
-//! browser of a visitor inside the network reads the admin endpoint for it. Such a name is public, so public names
-//! are refused unless `admin-hosts` lists them.
+//! In a rebinding attack, a website makes its own domain resolve to this server's address, so that
+//! the browser of a visitor inside the network reads the admin endpoint on its behalf. The attacker
+//! needs a public domain for this, so public names are rejected unless they are listed in
+//! `admin-hosts`.
 
 use std::net::IpAddr;
 
@@ -14,13 +15,14 @@ use axum::response::{IntoResponse, Response};
 
 use super::ServerSlot;
 
-/// Domains that cannot be registered.
+/// Domain suffixes that cannot be registered publicly, and so cannot belong to an attacker's
+/// website.
 const PRIVATE_DOMAINS: [&str; 7] =
     [".local", ".localhost", ".internal", ".lan", ".home.arpa", ".svc", ".test"];
 
-/// Refuses requests for other host names.
+/// Middleware that rejects requests whose `Host` header is not an accepted name.
 pub async fn check(State(slot): State<ServerSlot>, request: Request, next: Next) -> Response {
-    // A request without the header does not come from a browser, and is answered.
+    // A request without a `Host` header cannot come from a browser, so it is allowed.
     let host = request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?").to_owned());
     let is_known = |name: &str| {
         let server = slot.server();
@@ -37,8 +39,8 @@ pub async fn check(State(slot): State<ServerSlot>, request: Request, next: Next)
     }
 }
 
-/// Whether `host`, with or without a port, is an IP address, a name without a dot, a name in a private domain, or
-/// known.
+/// Returns whether `host`, ignoring any port, is an IP address, a single-label name, a name in a
+/// private domain, or a name accepted by `is_known`.
 fn is_ours(host: &str, is_known: impl Fn(&str) -> bool) -> bool {
     if let Some(address) = host.strip_prefix('[') {
         return address.contains(']');

@@ -1,4 +1,5 @@
-//! `/metrics`: renders the atomic counters of the server.
+//! `/metrics`, which renders the server's counters for Prometheus. Internal histograms are
+//! converted as follows:
 //!
 //! ```text
 //!  Histogram: counts of values below 1, 2, 4, 8, …, 2^39     for example nanoseconds
@@ -7,8 +8,8 @@
 //! ```
 //!
 //! # Invariant
-//! The name of a metric and the meaning of its labels never change. Counters never decrease, except
-//! by `CONFIG RESETSTAT` and a restart.
+//! Metric names and the meaning of their labels never change. Counters never decrease, except after
+//! `CONFIG RESETSTAT` or a restart.
 
 mod indexes;
 mod redis_names;
@@ -50,7 +51,7 @@ use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
 use crate::tls::expiry::Expiry;
 
-/// All metrics, in the OpenMetrics format. May wait for the disk.
+/// Renders all metrics in the OpenMetrics format. This may block on the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures { slot: slot.clone() }));
@@ -94,31 +95,32 @@ impl Collector for Figures {
     }
 }
 
-/// How the buckets of a [`Histogram`] are shown.
+/// Describes how the buckets of a [`Histogram`] map to the buckets of an exported metric.
 struct Shape {
-    /// The powers of two that become buckets.
+    /// The exponents of the powers of two that are exported as bucket bounds.
     powers: RangeInclusive<usize>,
-    /// Factor from the counted unit to the shown one.
+    /// The factor that converts the recorded unit to the exported unit.
     scale: f64,
 }
 
-/// From a microsecond to 17 seconds.
+/// Buckets for durations recorded in nanoseconds, from 1 microsecond to 17 seconds.
 const NANOSECONDS: Shape = Shape { powers: 10..=34, scale: 1e-9 };
-/// From 16 microseconds to 17 seconds.
+/// Buckets for durations recorded in microseconds, from 16 microseconds to 17 seconds.
 const MICROSECONDS: Shape = Shape { powers: 4..=24, scale: 1e-6 };
-/// From 1 to 65536.
+/// Buckets for operation counts, from 1 to 65536.
 const OPERATIONS: Shape = Shape { powers: 0..=16, scale: 1.0 };
-/// From 64 bytes to a gibibyte.
+/// Buckets for sizes, from 64 bytes to 1 GiB.
 const BYTES: Shape = Shape { powers: 6..=30, scale: 1.0 };
 
 impl Shape {
-    /// Upper bounds, each with the count since the previous one. The last bound is infinite.
+    /// Returns each bucket's upper bound and non-cumulative count. The last bound represents
+    /// infinity.
     fn buckets(&self, counts: &[u64]) -> Vec<(f64, u64)> {
         let first = *self.powers.start();
         let last = *self.powers.end();
         let mut shown: Vec<(f64, u64)> = Vec::with_capacity(last - first + 2);
-        // The histogram counts values below a power of two, the metric values up to it. For
-        // integers above 1 the difference is negligible.
+        // The histogram's bounds are exclusive while Prometheus's are inclusive, but the difference
+        // is negligible for integers above 1.
         shown.push((self.bound(first), counts[..=first].iter().sum()));
         shown.extend((first + 1..=last).map(|power| (self.bound(power), counts[power])));
         shown.push((f64::MAX, counts[last + 1..].iter().sum()));
@@ -173,7 +175,7 @@ impl Page<'_> {
         gauge.encode(self.describe(name, help, unit, MetricType::Gauge)?)
     }
 
-    /// A counter for each value of a label.
+    /// Writes a counter family with one sample for each value of `label`.
     fn counters<'v>(
         &mut self,
         name: &'static str,
@@ -327,7 +329,7 @@ fn of_commands(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     Ok(())
 }
 
-/// Whether a text can be a label without escaping.
+/// Returns whether `text` can be used as a label value without escaping.
 fn is_plain(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }

@@ -1,4 +1,8 @@
-//! The admin endpoint: health, metrics and the console over HTTP, at an address of its own.
+//! The admin endpoint, which serves health checks, metrics and the web console over HTTP on a
+//! separate address.
+//!
+//! The endpoint starts before the store is opened, so that health probes are answered even during a
+//! long startup. It runs on a dedicated thread to stay independent of client traffic.
 //!
 //! ```text
 //!  start: listen ─▶ "starting" ── the store opens ──▶ set_server(server) ─▶ metrics
@@ -7,22 +11,23 @@
 //!  a thread with its own tokio runtime: accept ─▶ one request, one reply, close
 //! ```
 //!
-//!  | module | contents |
+//! | module | contents |
 //! |---|---|
-//!  | `pages` | the routes |
-//!  | `console` | the console in the browser |
-//!  | `hosts` | the host names at which the endpoint answers |
-//!  | `health` | the health checks |
-//! | `status` | `/status`: one JSON object |
-//!  | `shards` | the replicas of this node, for `/status` |
-//!  | `probe` | a client for health checks |
-//!  | `plain_text` | the metrics for older collectors |
-//!  | `metrics` | `/metrics`: the metrics |
+//! | `pages` | the HTTP routes |
+//! | `console` | the web console |
+//! | `hosts` | the host names that the endpoint accepts |
+//! | `health` | the health checks |
+//! | `status` | the JSON object served at `/status` |
+//! | `shards` | this node's replicas, as reported in `/status` |
+//! | `probe` | an HTTP client for health checks |
+//! | `plain_text` | the metrics format for older collectors |
+//! | `metrics` | the metrics served at `/metrics` |
 //!
 //! # Invariants
-//! - Threads that serve clients never wait for this module. It changes the server only by
-//!   commands of a user who has logged in to the console.
-//! - A connection ends within [`LONGEST`]. If there are too many, the oldest one is closed.
+//! - Threads that serve clients never wait for this module. It modifies the server only through
+//!   commands issued by a user who has logged in to the console.
+//! - Every connection is closed within [`LONGEST`]. If there are too many, the oldest is closed
+//!   early.
 
 mod console;
 mod health;
@@ -61,21 +66,21 @@ use self::console::{Console, Ends};
 use crate::error::{Error, Result};
 use crate::server::Server;
 
-/// Time for a connection from its first byte to its last.
+/// Maximum lifetime of an HTTP connection.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Time for a request's line and headers.
+/// Time limit for receiving the request line and headers.
 const HEADERS_WITHIN: Duration = Duration::from_secs(5);
-/// Bytes of a request's line and headers, and their number.
+/// Maximum combined size of the request line and headers, in bytes.
 const MAX_HEAD: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
-/// Connections at once.
+/// Maximum number of concurrent HTTP connections.
 const MAX_CONNECTIONS: usize = 64;
-/// Number of ports that are tried if the default one is taken.
+/// Number of consecutive ports to try if the default port is in use.
 const PORTS: u16 = 64;
-/// Pause after a failed accept, for example with too many open files.
+/// Delay before retrying a failed `accept`, such as one caused by too many open files.
 const RESPITE: Duration = Duration::from_millis(100);
 
-/// The server, once it has started.
+/// A weak reference to the server, which is set once the server has started.
 #[derive(Clone, Debug, Default)]
 struct ServerSlot(Arc<OnceLock<Weak<Server>>>);
 
@@ -85,24 +90,24 @@ impl ServerSlot {
     }
 }
 
-/// The thread of the admin endpoint. It stops when this is dropped.
+/// A handle to the admin endpoint's thread. Dropping it stops the thread.
 pub struct Admin {
     address: SocketAddr,
     slot: ServerSlot,
     console: Arc<Console>,
-    /// Dropping it stops the thread.
+    /// Dropping this sender tells the thread to stop.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Admin {
-    /// Answers at `address`, at first that the server is starting.
+    /// Starts the admin endpoint on `address`. It initially reports that the server is starting.
     pub fn start(address: SocketAddr) -> Result<Admin> {
         Admin::answer(listen(address).map_err(refused(address))?)
     }
 
-    /// As [`start`](Admin::start), for the default address: if its port is taken, tries the next
-    /// ones.
+    /// Starts the endpoint like [`start`](Admin::start), but tries the following ports if the given
+    /// one is in use. This is meant for the default address.
     pub fn start_near(address: SocketAddr) -> Result<Admin> {
         let next = |above| Some(SocketAddr::new(address.ip(), address.port().checked_add(above)?));
         let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
@@ -154,7 +159,7 @@ impl Admin {
     /// Sets the server to report on.
     pub fn set_server(&self, server: &Arc<Server>) {
         let console = Arc::clone(&self.console);
-        // Both are set once.
+        // These calls cannot fail, because both cells are only set once.
         let _ = server.instance.measurements.set(Box::new(move |since| console.encode(since)));
         let _ = self.slot.0.set(Arc::downgrade(server));
     }
@@ -164,7 +169,7 @@ impl Drop for Admin {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // The thread returns nothing.
+            // The thread has no result, so only wait for it to exit.
             let _ = thread.join();
         }
     }
@@ -206,7 +211,8 @@ async fn accept(listener: &TcpListener, router: &Router) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 connections.retain(|connection| !connection.is_finished());
-                // The oldest connection makes room for the new one.
+                // At the connection limit, close the oldest connection to make room for the new
+                // one.
                 if connections.len() >= MAX_CONNECTIONS
                     && let Some(oldest) = connections.pop_front()
                 {
@@ -235,7 +241,7 @@ async fn answer(stream: TcpStream, router: Router) {
         .header_read_timeout(HEADERS_WITHIN)
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS)
-        // One request each, so that no client occupies a connection.
+        // Serve one request per connection, so that idle clients cannot tie up connection slots.
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
     match tokio::time::timeout(LONGEST, connection).await {

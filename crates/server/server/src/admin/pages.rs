@@ -1,12 +1,12 @@
 //! The routes of the admin endpoint.
 //!
-//! | path | answers |
+//! | path | response |
 //! |---|---|
-//! | `/`, `/console/…`, `/api/…` | the console |
-//! | `/healthz` | 200 while writes are possible or will be, 503 and why otherwise |
-//! | `/readyz` | 200 while clients should come, 503 and why otherwise: a node of a cluster without leaders |
-//!  | `/metrics` | the metrics, for Prometheus |
-//!  | `/status` | the state of the server, as JSON |
+//! | `/`, `/console/…`, `/api/…` | the web console |
+//! | `/healthz` | 200 if writes are possible now or without a restart, otherwise 503 with the reason |
+//! | `/readyz` | 200 if the server is ready for clients, otherwise 503 with the reason, such as leaderless shards |
+//! | `/metrics` | the Prometheus metrics |
+//! | `/status` | the state of the server, as JSON |
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ use super::{ServerSlot, hosts, metrics, plain_text, status};
 /// The content type of `/metrics`.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A page loads only files of this endpoint, runs no inline script, turns no text into HTML, and
-/// appears in no frame.
+/// The content security policy. Pages may only load resources from this endpoint, and cannot run
+/// inline scripts, inject strings as HTML, or be embedded in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -45,7 +45,7 @@ pub fn router(slot: ServerSlot, console: &Arc<Console>) -> Router {
         .with_state(slot)
 }
 
-/// Responses must not be cached, nor interpreted as another type.
+/// Adds the headers that disable caching and content sniffing, and set the content security policy.
 async fn with_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -69,12 +69,14 @@ fn answer(verdict: Verdict) -> Response {
     }
 }
 
-/// Held while the metrics are rendered. A client that leaves before its turn leaves no work behind.
+/// Serializes the rendering of metrics, so that a client that disconnects while waiting leaves no
+/// queued work behind.
 static RENDERING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-    // Not on this thread, which must answer probes while the metrics wait for the disk.
+    // Render on a blocking thread, because this thread must keep answering health probes while the
+    // metrics wait for the disk.
     let turn = RENDERING.lock().await;
     let render = move || {
         let _turn = turn;

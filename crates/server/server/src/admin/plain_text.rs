@@ -1,16 +1,17 @@
-//! The metrics in the text format that collectors used before OpenMetrics (Prometheus' version 0.0.4).
+//! Converts metrics to the Prometheus 0.0.4 text format, for collectors that predate OpenMetrics.
 
 use std::collections::HashMap;
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Whether a collector with this `Accept` header wants it: one that takes plain text and does not know OpenMetrics.
+/// Returns whether an `Accept` header asks for the legacy format, by listing plain text but not
+/// OpenMetrics.
 pub fn is_wanted(accept: &str) -> bool {
     accept.contains("text/plain") && !accept.contains("openmetrics")
 }
 
-/// The same metrics as `open_metrics`. There the type of a counter is given for the name without `_total`, here for the
-/// name of its samples.
+/// Converts OpenMetrics text to the legacy format. The main difference is that the legacy format
+/// declares a counter under its full sample name, including the `_total` suffix.
 pub fn from_open_metrics(open_metrics: &str) -> String {
     let described = |line: &str, what: &str| {
         let (name, rest) = line.strip_prefix(what)?.split_once(' ')?;

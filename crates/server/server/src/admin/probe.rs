@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Time for the answer.
+/// Timeout for connecting to the admin endpoint and for reading its response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of the answer that are read.
+/// Maximum number of response bytes that are read.
 const MAX_ANSWER: u64 = 16 << 20;
 
-/// Asks `/healthz`. `address` is the server's `admin-address`.
+/// Queries `/healthz` on the server whose `admin-address` is `address`.
 ///
 /// # Errors
-/// `Other` with the server's reason if it is not healthy.
+/// Returns an error of kind `Other` with the server's reason if it is unhealthy, or the I/O error
+/// if it cannot be reached.
 pub fn ask_health(address: SocketAddr) -> io::Result<()> {
     get(address, "/healthz").map(drop)
 }
 
-/// The addresses at which the server listens for clients. Empty while it starts.
+/// Fetches the addresses on which the server listens for clients. The list is empty during startup.
 pub fn ask_addresses(address: SocketAddr) -> io::Result<Vec<String>> {
     let status: Value = serde_json::from_str(&get(address, "/status")?)?;
     let addresses = status["addresses"].as_array().into_iter().flatten();
@@ -37,7 +38,7 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     if answer.split(' ').nth(1) == Some("200") { Ok(text) } else { Err(io::Error::other(text)) }
 }
 
-/// A server that listens on all addresses is reachable at the loopback address.
+/// Replaces a wildcard listen address with the loopback address, so that it can be connected to.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),

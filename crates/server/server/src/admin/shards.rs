@@ -1,5 +1,5 @@
-//! The part of `/status` about the replicas of this node. `CLUSTER STATUS` describes the whole
-//! cluster.
+//! The section of `/status` that describes this node's replicas. For the whole cluster, see
+//! `CLUSTER STATUS`.
 
 use std::collections::BTreeMap;
 

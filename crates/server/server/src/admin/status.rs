@@ -1,4 +1,4 @@
-//! `/status`: what the server is doing, as one JSON object.
+//! `/status`, which reports the state of the server as a JSON object.
 
 use std::sync::atomic::Ordering;
 
@@ -22,7 +22,8 @@ use crate::server::{LogState, Server};
 use crate::tls::Tls;
 use crate::tls::expiry::Expiry;
 
-/// Contains only the phase and the process while there is no server.
+/// Builds the `/status` response. While the server is not running, it only describes the lifecycle
+/// phase and the process.
 pub fn object(slot: &ServerSlot) -> Value {
     let health = Health::of(slot);
     let mut object = json!({
@@ -170,7 +171,7 @@ fn clients(data: &Data, clients: &Clients) -> Value {
     })
 }
 
-/// The commands that clients have sent.
+/// Returns statistics for each command that clients have sent at least once.
 fn commands(stats: &Stats) -> Value {
     let mut commands = Map::new();
     for spec in registry::all() {

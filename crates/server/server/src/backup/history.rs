@@ -1,12 +1,12 @@
-//! The id of the history that this store writes to, and the generation of its writer.
+//! Tracks the ID of the backup history that this store writes to, and the generation of its writer.
 //!
-//! Both are part of the data. So a store that starts empty has a new id, and one that was rolled back has
-//! an older generation than its backups.
+//! Both are stored with the data. A store that starts empty therefore gets a new ID, and a store
+//! that was rolled back can be detected because its generation is older than that of its backups.
 //!
-//! | | id | generation |
+//! | | ID | generation |
 //! |---|---|---|
-//! | single server | random, in the store | in the store; rises with each part of the log |
-//! | cluster | that of the cluster, or a setting of the topology | the term of the shard's leader |
+//! | standalone server | random, kept in the store | kept in the store, and incremented with each log upload |
+//! | cluster | the cluster ID, unless a topology setting overrides it | the term of the shard's leader |
 
 use std::fmt::Display;
 
@@ -19,21 +19,21 @@ use aryavarth_topology::CHANGES;
 use crate::server::Server;
 use crate::topology_settings;
 
-/// The key in the keyspace of changes. Its value is `ID GENERATION`.
+/// The key in the change keyspace that records the backup history, as `ID GENERATION`.
 const KEY: &[u8] = b"\0aryavarth\0backup-history";
 
 fn new_id() -> Result<String> {
     Ok(format!("{:016x}", getrandom::u64().map_err(failed)?))
 }
 
-/// The id, if there is one yet.
+/// Returns the ID of the current backup history, or `None` if none has been started.
 pub(super) fn current(server: &Server) -> Result<Option<String>> {
     let Some(cluster) = &server.cluster else { return Ok(stored(&server.data)?.map(|(id, _)| id)) };
     let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 
-/// Begins a new history, unless another leader has replaced `old` already.
+/// Starts a new backup history, unless another shard leader has already replaced `old`.
 pub(super) fn replace(server: &Server, old: Option<&str>) -> Result<()> {
     let Some(cluster) = &server.cluster else { return store(&server.data, &new_id()?, 0) };
     let setting = topology_settings::get(cluster, SETTING);
@@ -43,12 +43,12 @@ pub(super) fn replace(server: &Server, old: Option<&str>) -> Result<()> {
     topology_settings::replace(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
 }
 
-/// The generation that a single server uses next.
+/// Returns the writer generation for a standalone server's next log upload.
 pub(super) fn next_generation(data: &Data) -> Result<u64> {
     Ok(stored(data)?.map_or(0, |(_, generation)| generation) + 1)
 }
 
-/// Makes the id and the generation of a single server durable.
+/// Durably stores a standalone server's history ID and writer generation.
 pub(super) fn store(data: &Data, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));

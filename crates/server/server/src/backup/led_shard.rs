@@ -1,4 +1,4 @@
-//! Reads the keys and the changes of a shard for its backup, during one leadership.
+//! Reads a shard's keys and changes for backup during a single term of its leadership.
 
 use std::fmt::Display;
 use std::io;
@@ -17,24 +17,25 @@ use crate::consumers;
 use crate::rdb_files::{AtShutdown, Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
 
-/// Maximum number of changes that are read at once.
+/// Maximum number of changes per read of the change stream.
 const PAGE: usize = 10_000;
-/// Delay before retrying while another writer has the shard's queue.
+/// Delay before retrying while another writer holds the shard's queue.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct LedShard<'s> {
     pub server: &'s Server,
     pub id: ShardId,
-    /// `None` on a single server.
+    /// The term in which this node leads the shard, or `None` on a standalone server.
     pub term: Option<Term>,
-    /// `None` if the store has no history yet, or cannot be read.
+    /// The ID of the backup history, or `None` if there is none yet or it could not be read.
     pub history: Option<String>,
     /// Whether a shutdown interrupts a full backup of the shard.
     pub at_shutdown: AtShutdown,
 }
 
 impl<'s> LedShard<'s> {
-    /// The shards that this server leads now. None while data is being replaced.
+    /// Returns the shards that this server currently leads, or an empty list while its data is
+    /// being replaced.
     pub fn all(server: &'s Server) -> Vec<LedShard<'s>> {
         if server.loading.is_active() {
             return Vec::new();
@@ -58,7 +59,8 @@ impl<'s> LedShard<'s> {
             .collect()
     }
 
-    /// Fails if the leadership or the history has ended. A follower may lack changes.
+    /// Fails if the backup history has changed or this node has lost its leadership, since a
+    /// follower may be missing changes.
     pub fn check(&self) -> Result<()> {
         if history::current(self.server)? != self.history {
             return Err(self.failed("a new history has begun"));
@@ -83,7 +85,8 @@ impl<'s> LedShard<'s> {
         self.server.data.change_stream().map_or(Ok(None), |stream| stream.read(&query))
     }
 
-    /// After a power failure, the backup must not have changes that the store has lost.
+    /// Ensures that the data read so far is durable, so that the backup never contains changes that
+    /// a power failure could remove from the store.
     fn make_durable(&self) -> Result<()> {
         if self.server.cluster.is_none() {
             self.server.data.sync().map_err(|error| self.failed(error))?;
@@ -91,7 +94,8 @@ impl<'s> LedShard<'s> {
         self.check()
     }
 
-    /// `None` if the snapshot has exceeded a limit.
+    /// Copies the shard's keys into `pieces` for a full backup. Returns `None` if the snapshot was
+    /// aborted for exceeding a limit.
     fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
         let slots = self.mark()?.slots;
         let observe = || (self.page(Start::Newest), self.server.data.time_of_day().0);
@@ -115,7 +119,7 @@ impl<'s> LedShard<'s> {
             Err(error) if has_snapshot_ended(&error) => return Ok(None),
             keys => keys.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?,
         };
-        // The replica may have been removed meanwhile.
+        // Check the leadership again, because the replica may have been removed during the copy.
         self.check()?;
         log_group!(INFO, self.id, keys, %position, "keys copied for a full backup");
         Ok(Some(Copied { position, time, slots, settings: settings_of_data(&self.server.config) }))
@@ -131,7 +135,8 @@ impl Shard for LedShard<'_> {
         self.id.0
     }
 
-    /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
+    /// Commits an empty batch as a barrier, which guarantees that all earlier batches and shard
+    /// splits have been applied.
     fn mark(&self) -> Result<Mark> {
         let time = self.server.data.time_of_day().0.saturating_sub(1);
         while !consumers::begin_stream(&self.server.data, self.id)
@@ -153,8 +158,8 @@ impl Shard for LedShard<'_> {
             Err(ReadError::Lost { resumes_after, .. }) => return Ok(Read::Lost { resumes_after }),
             Err(error) => return Err(self.failed(error)),
         };
-        // `CHANGED` stands for a write that was too long to record. A load becomes a gap too, so that
-        // no moment within it can be restored.
+        // `CHANGED` is a placeholder for a write too large to record, so it is a gap in the log. A
+        // bulk load is also treated as a gap, so that a partially loaded state cannot be restored.
         let is_gap = |change: &&Change| change.is_of_load || change.command.args().is(0, "CHANGED");
         let recorded = changes.iter().take_while(|change| !is_gap(change));
         let entries: Vec<Entry> = recorded

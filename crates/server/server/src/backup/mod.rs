@@ -1,12 +1,17 @@
-//! Backups to object storage. The leader of each shard writes them; the crate `backup` has their layout.
+//! Continuous backups to object storage.
+//!
+//! A backup consists of periodic full snapshots plus a log of the changes in between. To restore a
+//! point in time, the log is replayed on top of an earlier full backup. The leader of each shard
+//! writes both, using the object layout defined by the backup crate.
 //!
 //! ```text
 //!  aryavarth-backup   change stream ─▶ parts of the log      three times in each `backup-lag`
 //!  aryavarth-full     snapshot ─▶ a full backup              when it is due, or after a gap; removes old objects
 //! ```
 //!
-//! There are two threads, so that a long full backup does not delay the log. No client waits for either.
-//! `shard_dump` serves `aryavarth backup`, which writes the same format.
+//! The work is split across two threads so that a long full backup does not delay log shipping.
+//! Clients never wait for either thread. The `shard_dump` module serves `aryavarth backup`, which
+//! writes the same format.
 
 mod final_round;
 mod history;
@@ -29,28 +34,30 @@ use self::led_shard::LedShard;
 use self::shipping::{Logs, write_logs};
 use crate::server::Server;
 
-/// The settings that a restore needs to accept all keys.
+/// The settings stored with a backup, because a restore needs the same values in order to accept
+/// all its keys.
 pub(crate) const SETTINGS_OF_DATA: [&str; 3] =
     ["databases", "max-key-length", "script-memory-limit"];
-/// Interval at which the threads look for new work.
+/// Interval at which the backup threads poll for new work.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the background threads, and then each request of the final round, may delay a shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 /// Maximum time between two checks of a shard's full backups, in milliseconds.
 const CHECK_INTERVAL: u64 = 3_600_000;
 
-/// Where the backups of this server go.
+/// The object storage location and schedule for this server's backups.
 pub(crate) struct Destination {
     archive: Archive,
     server: Arc<OnceLock<Weak<Server>>>,
     is_final_round: Arc<AtomicBool>,
-    /// Time between two parts of a log.
+    /// Interval between uploads of a shard's change log.
     interval: Duration,
     schedule: Schedule,
 }
 
 impl Destination {
-    /// `None` without `backup-to`. Sends no request, so a server starts while the storage is unreachable.
+    /// Opens the destination named by `backup-to`, or returns `None` if it is not set. No request
+    /// is sent, so the server can start even if the storage is unreachable.
     pub fn open(config: &Config) -> Result<Option<Destination>> {
         let Some(url) = config.backup_to.reveal() else { return Ok(None) };
         let server = Arc::<OnceLock<Weak<Server>>>::default();
@@ -77,7 +84,7 @@ impl Destination {
         }))
     }
 
-    /// Starts the threads. They end with the server.
+    /// Starts the two backup threads, which exit when the server shuts down.
     pub fn start(self, server: &Arc<Server>) -> std::io::Result<Threads> {
         self.server.get_or_init(|| Arc::downgrade(server));
         let destination = server.backups.destination.get_or_init(|| Arc::new(self));
@@ -99,7 +106,8 @@ impl Destination {
         Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
     }
 
-    /// The id of this store's history, and all histories in the storage. Blocks.
+    /// Returns the ID of this store's backup history and all histories at the destination. Blocks
+    /// on object storage requests.
     pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
         let server = self.server.get().and_then(Weak::upgrade);
         let own = server.map(|server| history::current(&server)).transpose()?.flatten();
@@ -138,7 +146,7 @@ fn now() -> u64 {
     clock::unix_millis()
 }
 
-/// The values of [`SETTINGS_OF_DATA`], one in each line.
+/// Formats the current values of [`SETTINGS_OF_DATA`], with one `name value` pair per line.
 pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
     let config = config.current();
     let values =
@@ -158,14 +166,16 @@ fn write_fulls(destination: &Destination, server: &Server) {
             Err(error) => {
                 tracing::warn!(%error, "full backup failed");
                 server.backups.failures.fetch_add(1, Ordering::Relaxed);
-                // A backup that fails at its end must not keep the disk busy.
+                // Back off for at least as long as the attempt took, so that a backup that keeps
+                // failing late cannot saturate the disk.
                 destination.interval.max(clock::monotonic().saturating_sub(began))
             }
         };
     }
 }
 
-/// Returns the last error. One shard's failure does not stop the others.
+/// Runs full backup maintenance for each shard that is due. A failure in one shard does not stop
+/// the others, and the last error is returned.
 fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
     let round_if_due = |shard: &LedShard<'_>| {
         let shards = server.backups.shards.lock();

@@ -1,13 +1,18 @@
-//! The commands that create some shards as of one moment, for a client that pulls them.
+//! Streams a point-in-time snapshot of one or more shards to a client, as the commands that
+//! recreate them.
+//!
+//! Writes are paused until the client releases them, which lets it pause all nodes first and obtain
+//! a snapshot that is consistent across the cluster:
 //!
 //! ```text
 //!  lock all queues ─▶ writes in flight commit ─▶ held, until the client releases ─▶ snapshot ─▶ unlock
 //! ```
 //!
-//! A thread does this, and then reads one part ahead. So a slow client slows only its own backup.
+//! A dedicated thread performs these steps and then reads one part ahead of the client, so a slow
+//! client only slows down its own backup.
 //!
 //! # Invariant
-//! - No client holds the writes for longer than [`LONGEST_HOLD`], whatever becomes of it.
+//! - No client can pause writes for longer than [`LONGEST_HOLD`], even if it hangs or disconnects.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -24,11 +29,12 @@ use aryavarth_types::validity::InvalidKey;
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
 
-/// Bytes after which a part takes no further command.
+/// Size in bytes at which a part of the dump is complete and is sent.
 const PART: usize = 1 << 20;
-/// Time after which the client gets an empty part, while the keys of other shards are skipped.
+/// Interval at which the client receives an empty part as a heartbeat while the dump skips the keys
+/// of other shards.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
-/// How long writes wait for the client, which waits for the other nodes.
+/// Maximum time that writes stay paused while the client waits for the other nodes.
 const LONGEST_HOLD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -52,8 +58,8 @@ impl From<io::Error> for Stopped {
     }
 }
 
-/// Blocks until all earlier writes are committed, and new ones wait for [`ShardDump::release`]. Also
-/// returns the time of day.
+/// Starts a dump, blocking until all earlier writes have committed. New writes stay paused until
+/// [`ShardDump::release`] is called. Returns the dump and its Unix timestamp in milliseconds.
 pub(crate) fn hold(
     server: &Arc<Server>,
     shards: Vec<ShardBackup>,
@@ -72,7 +78,7 @@ pub(crate) fn hold(
                 shards.into_iter().try_for_each(|it| sender.send(read(&dump, it.slots, &sender)))
             }
             Err(error) => {
-                // The client waits for one of the two.
+                // Report the error on both channels, because the client could be waiting on either.
                 let _ = held.send(Err(io::Error::other(error.to_string())));
                 sender.send(Err(error))
             }
@@ -81,7 +87,8 @@ pub(crate) fn hold(
     Ok((dump, time.recv().map_err(io::Error::other)??))
 }
 
-/// Takes a snapshot of shards that have not changed between `held` and `released`.
+/// Pauses writes, signals `held`, and takes a snapshot once `released` is signaled. The shards do
+/// not change in between.
 fn take(
     server: &Server,
     shards: &[ShardBackup],
@@ -96,9 +103,11 @@ fn take(
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
-    // Only a leader is sure to apply no entry while its queue is locked.
+    // Verify the leadership, because only a leader is guaranteed not to apply entries while its
+    // queue is locked.
     server.check_backups(shards).map_err(io::Error::other)?;
-    // After a power failure, the backup must not have changes that the store has lost.
+    // Sync first, so that the backup never contains changes that a power failure could remove from
+    // the store.
     server.data.sync().map_err(io::Error::other)?;
     match Mode::of_process() {
         Mode::Sharded => tracing::info!(shards = shards.len(), ?basis, "backup of shards started"),
@@ -107,7 +116,7 @@ fn take(
     Ok(dump)
 }
 
-/// Sends all parts, and returns the end.
+/// Sends all parts of the dump for `slots`, and returns the end-of-shard marker.
 fn read(
     dump: &Dump,
     slots: RangeInclusive<u16>,
@@ -126,7 +135,7 @@ fn read(
         }
         Ok(())
     };
-    // The catalog belongs to no shard, so the first one has it.
+    // The catalog does not belong to any shard, so it is dumped with the shard that owns slot 0.
     if slots.contains(&0) {
         dump.catalog.iter().try_for_each(|entry| add(Database::FIRST, entry.command()))?;
     }

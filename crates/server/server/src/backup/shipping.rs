@@ -1,4 +1,4 @@
-//! The thread that writes the logs of the shards that this server leads.
+//! The thread that uploads the change logs of the shards that this server leads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use super::{Destination, TICK, history, now};
 use crate::backup::state::{BackupProgress, ShardProgress};
 use crate::server::Server;
 
-/// The log of a shard during one leadership and one history.
+/// A shard's log shipping state, valid for one leadership term and one backup history.
 #[derive(Default)]
 struct Shipping {
     term: Option<Term>,
     history: Option<String>,
-    /// This process and its first generation, once it has tried to write.
+    /// This process's writer identity and initial generation, set on the first upload attempt.
     writer: Option<Writer>,
-    /// `None` at first, and after a failure.
+    /// The open backup log, or `None` before the first upload and after a failure.
     log: Option<Log>,
-    /// When the next part is due, by the monotonic clock.
+    /// The monotonic time at which the next upload is due.
     due: Duration,
     is_failing: bool,
 }
@@ -66,7 +66,8 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) -> Logs {
     let mut known_catalog = None;
     while !server.data.shutdown().is_requested_within(TICK) {
         forget_lost_shards(&server.backups, server.cluster.as_deref());
-        // Functions get the time of the part that they are written with, so that one is due at once.
+        // Function libraries are timestamped with the log part that carries them, so upload
+        // immediately when the catalog changes.
         let catalog = server.catalog.current(&server.data).ok();
         if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
             logs.make_due(ShardId(1));
@@ -80,7 +81,8 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) -> Logs {
     logs
 }
 
-/// Forgets the shards that other nodes lead. Those without a leader still count for the age of the backup.
+/// Drops the backup progress of shards that other nodes now lead. Leaderless shards are kept, so
+/// that they still count toward the backup's age.
 fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&Clustered>) {
     let Some(cluster) = cluster else { return };
     let is_kept =
@@ -116,7 +118,8 @@ impl Shipping {
             {
                 progress.safe_until = if progress.has_full { until } else { progress.safe_until };
             }
-            // After a failure, too: the check may find old objects that fill the bucket.
+            // Recheck the full backups even after a failure, because the check may remove old
+            // objects that are filling the bucket.
             _ => (progress.has_full, progress.round) = (false, round),
         }
         if progress.round == round && (shipped.is_some() || progress.check_at.is_some()) {
@@ -124,18 +127,20 @@ impl Shipping {
         }
     }
 
-    /// `None` if the store has begun a new history instead.
+    /// Uploads the shard's new changes. If the backup history is missing or has diverged, starts a
+    /// new one and returns `None`.
     fn ship_or_leave_history(
         &mut self,
         root: &Archive,
         shard: &LedShard<'_>,
     ) -> Result<Option<Shipped>> {
-        // A failure to read the id must not look like a missing one.
+        // Reread the history ID, so that a failed read is not mistaken for a missing ID.
         shard.check()?;
         if let Some(id) = &shard.history {
             match self.ship(&root.history(id), shard, id) {
                 Err(error @ Error::Diverged(_)) => {
-                    // A former leader finds the writes of its successor.
+                    // A deposed leader would see its successor's uploads as divergence, so confirm
+                    // the leadership first.
                     shard.check()?;
                     tracing::warn!(old = id, %error, "backups continue in a new history");
                 }

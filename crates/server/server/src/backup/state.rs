@@ -1,4 +1,5 @@
-//! How far the backup of each shard that this server leads has come. Times are milliseconds since 1970.
+//! The backup progress of each shard that this server leads. Times are in milliseconds since the
+//! Unix epoch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -16,25 +17,27 @@ use super::Destination;
 pub(crate) struct BackupProgress {
     pub shards: Mutex<BTreeMap<ShardId, ShardProgress>>,
     pub failures: AtomicU64,
-    /// Set if the server writes backups.
+    /// The backup destination, which is only set if backups are enabled.
     pub destination: OnceLock<Arc<Destination>>,
-    /// Why the last check of the full backups has failed.
+    /// The error from the last check of the full backups, if it failed.
     pub full_error: Mutex<Option<String>>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct ShardProgress {
-    /// The history that the other fields are about.
+    /// The ID of the backup history to which this progress refers.
     pub history: Option<String>,
-    /// Why the last part of the log was not written.
+    /// The error from the last log upload, if it failed.
     pub error: Option<String>,
-    /// The newest time that can be restored, or else the start of this leadership.
+    /// The latest restorable point in time or, until there is one, the time at which this node
+    /// became leader.
     pub safe_until: u64,
     /// Whether a full backup is known to be followed by a log without a gap.
     pub has_full: bool,
-    /// When the full backups are checked next; `None` while the log is not written.
+    /// When the full backups should next be checked, or `None` while the log is not being shipped.
     pub check_at: Option<u64>,
-    /// Changes whenever the log may have got a gap, so that a check from before does not count.
+    /// Changes whenever a gap may have appeared in the log, which invalidates any check that
+    /// started earlier.
     pub round: u64,
 }
 
@@ -45,7 +48,8 @@ impl ShardProgress {
 }
 
 impl BackupProgress {
-    /// Why the backup is failing, or older than `backup-lag` allows.
+    /// Returns a description of the problem if the backup is failing or is older than `backup-lag`
+    /// allows.
     pub fn problem(&self, config: &Config) -> Option<String> {
         let of_log = self.shards.lock().values().find_map(|shard| shard.error.clone());
         if let Some(error) = of_log.or_else(|| self.full_error.lock().clone()) {
@@ -56,12 +60,13 @@ impl BackupProgress {
             .then(|| format!("backup stale: the last {} s cannot be restored", age.as_secs()))
     }
 
-    /// The history that this server writes to, if it leads a shard.
+    /// Returns the ID of the backup history that this server writes to, if it leads any shard.
     pub fn history(&self) -> Option<String> {
         self.shards.lock().values().find_map(|shard| shard.history.clone())
     }
 
-    /// Zero if this server leads no shard.
+    /// Returns the age of the latest restorable point for the shard that lags most, or zero if this
+    /// server leads no shard.
     pub fn age(&self) -> Duration {
         let oldest = self.shards.lock().values().map(|shard| shard.safe_until).min();
         oldest.map_or(Duration::ZERO, |time| {

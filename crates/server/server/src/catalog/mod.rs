@@ -1,7 +1,7 @@
-//! The catalog: the libraries of functions and the definitions of search indexes.
+//! The catalog, which holds the function libraries and the search index definitions.
 //!
-//! A [`Catalog`] is a value. A change edits a copy, and `store` commits that copy as a whole. The
-//! stored form is in `aryavarth_types::catalog`.
+//! A published [`Catalog`] is never modified in place. A change edits a copy, which the `store`
+//! module then commits atomically. The serialized format is defined in `aryavarth_types::catalog`.
 
 mod store;
 
@@ -17,13 +17,15 @@ use aryavarth_types::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, e
 pub(crate) use self::store::{CatalogLock, CatalogStore, check_cluster_size};
 use crate::scripting::functions::{Libraries, Origin};
 
-/// Each write is compared with the prefixes of all indexes.
+/// Maximum number of indexes and aliases. The limit exists because every write is matched against
+/// the prefixes of all indexes.
 const MAX_INDEXES: usize = 512;
-/// More than the bytes of any valid definition with its aliases.
+/// An upper bound, in bytes, on the size of any valid index definition including its aliases.
 const LONGEST_INDEX: usize = 1 << 20;
 const TOO_MANY_INDEXES: CommandError =
     CommandError::limit("ERR the limit of 512 indexes and aliases is exceeded");
-/// Maximum length of all definitions. Each node keeps them parsed, in up to 60 times as much memory.
+/// Maximum total size of all index definitions, in bytes. Every node keeps them in parsed form,
+/// which can take up to 60 times as much memory.
 const MAX_DEFINITION_BYTES: usize = 2 << 20;
 const LONG_DEFINITIONS: CommandError =
     CommandError::limit("ERR the limit of 2 MiB for the definitions of all indexes is exceeded");
@@ -39,22 +41,24 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// Reads the stored form. Libraries that cannot be loaded stay stored, but have no functions.
+    /// Decodes a stored catalog. Libraries that fail to load are retained, but provide no
+    /// functions.
     ///
     /// # Errors
-    /// If the bytes are corrupt.
+    /// Fails if the stored bytes are corrupt.
     pub fn of_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
         let entries = decode(stored).map_err(CommandError::because)?;
         Ok(Catalog::default().successor(config, entries))
     }
 
-    /// Whether some of the entries are libraries that this catalog has not loaded.
+    /// Returns whether `entries` contains any library that this catalog has not loaded.
     fn lacks_libraries(&self, entries: &[Entry]) -> bool {
         let known = self.libraries.by_code();
         entries.iter().any(|it| matches!(it, Entry::Library(code) if !known.contains_key(&**code)))
     }
 
-    /// The catalog of these stored entries. Loads only the libraries that this one lacks.
+    /// Builds a new catalog from stored entries, reusing the libraries that this catalog has
+    /// already loaded.
     fn successor(&self, config: &LiveConfig, entries: Vec<Entry>) -> Catalog {
         let mut catalog = Catalog::default();
         let known = self.libraries.by_code();
@@ -77,8 +81,10 @@ impl Catalog {
         catalog
     }
 
+    /// Serializes the catalog for storage.
+    ///
     /// # Errors
-    /// If the catalog is too large.
+    /// Fails if the catalog exceeds the size limit.
     pub fn to_stored(&self) -> Result<Vec<u8>, CommandError> {
         let mut entries = self.usable_entries();
         entries.extend(self.libraries.unloaded_entries());
@@ -86,14 +92,16 @@ impl Catalog {
         Ok(encode(&entries))
     }
 
-    /// All entries but the libraries that could not be loaded.
+    /// Returns all entries except the libraries that failed to load.
     pub fn usable_entries(&self) -> Vec<Entry> {
         let indexes = self.indexes.values().map(|it| Entry::Index(it.to_entry()));
         self.libraries.loaded_entries().chain(indexes).collect()
     }
 
+    /// Adds a function library or an index definition.
+    ///
     /// # Errors
-    /// If the entry is invalid, or a name is taken.
+    /// Fails if the entry is invalid or one of its names is already in use.
     pub fn add(
         &mut self,
         config: &LiveConfig,
@@ -115,14 +123,14 @@ impl Catalog {
         }
     }
 
-    /// The index with this name or alias.
+    /// Looks up an index by name or alias.
     pub fn find_index(&self, name: &[u8]) -> Option<&Arc<Definition>> {
         self.indexes
             .get(name)
             .or_else(|| self.indexes.values().find(|it| it.aliases.contains(name)))
     }
 
-    /// Adds an index, or replaces the one with its name.
+    /// Adds an index, replacing any existing index of the same name.
     pub fn add_index(&mut self, definition: Definition) -> CommandResult {
         self.indexes.insert(definition.name.clone(), Arc::new(definition));
         self.check_indexes()
@@ -138,7 +146,7 @@ impl Catalog {
         if bytes > MAX_DEFINITION_BYTES { Err(LONG_DEFINITIONS) } else { Ok(()) }
     }
 
-    /// The names and aliases that several indexes have.
+    /// Returns the names and aliases that refer to more than one index.
     pub fn ambiguous_names(&self) -> BTreeSet<&[u8]> {
         let mut seen = BTreeSet::new();
         let names = self.indexes.values().flat_map(|it| it.aliases.iter().chain([&it.name]));
@@ -146,9 +154,9 @@ impl Catalog {
     }
 }
 
-/// Reads the arguments of `FT._RESTORE` after its policy.
+/// Parses an index entry from the arguments of `FT._RESTORE` that follow the policy.
 pub(crate) fn index_of_arguments(args: Args<'_>) -> Result<Entry, CommandError> {
-    // Before they are copied.
+    // Check the size limits before copying the arguments.
     if args.len() > MAX_INDEXES + 2 {
         Definition::check_length(args.from(MAX_INDEXES + 2)).map_err(command_error)?;
     }
@@ -158,7 +166,8 @@ pub(crate) fn index_of_arguments(args: Args<'_>) -> Result<Entry, CommandError> 
     IndexEntry::of_arguments(args.iter()).map(Entry::Index).ok_or(CommandError::Syntax)
 }
 
-/// The same limit applies to each change and to a restore, so every backup can be restored.
+/// Checks the catalog's total size. Changes and restores share this limit, so that every backup can
+/// be restored.
 pub(crate) fn check_size<'e>(entries: impl Iterator<Item = &'e Entry>) -> CommandResult {
     if entries.map(Entry::size).sum::<usize>() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
 }

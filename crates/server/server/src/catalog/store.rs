@@ -1,10 +1,14 @@
-//! Where the catalog is stored, and how a change is committed.
+//! Stores and caches the catalog, and commits changes to it. Its location depends on the
+//! deployment:
 //!
 //! ```text
 //!  single server   in its store, at a reserved key; if it is a restored node of a cluster,
 //!                  in that cluster's topology until it is changed
 //!  cluster         in the topology, as a shared setting: each node gets it with its heartbeats
 //! ```
+//!
+//! Loading function libraries can be slow, so workers never do it themselves. If the stored catalog
+//! contains new libraries, a worker starts a background load and the request waits for it.
 
 mod transaction;
 
@@ -29,13 +33,14 @@ use crate::topology_settings;
 
 pub(crate) use self::transaction::CatalogLock;
 
-/// Maximum bytes of the catalog of a cluster. A restore keeps it in one setting, in Base64, after a header
-/// of less than 64 bytes.
+/// Maximum size of a cluster's catalog, in bytes. A restore must fit it into one topology setting,
+/// Base64-encoded after a header of less than 64 bytes.
 const MAX_CLUSTERED: usize = (MAX_SETTING_VALUE - 64) / 4 * 3;
 const TOO_LARGE_FOR_CLUSTER: CommandError = CommandError::text(
     "ERR the functions and indexes are too long for a cluster: together they have less than 384 KiB",
 );
-/// Maximum bytes of a stored catalog that a worker decodes.
+/// Maximum size, in bytes, of a stored catalog that is decoded on a worker thread rather than in
+/// the background.
 const DECODED_ON_WORKER: usize = 512 << 10;
 
 #[derive(Default)]
@@ -43,44 +48,45 @@ pub(crate) struct CatalogStore {
     /// The cluster whose topology stores the catalog, or `None` on a standalone server.
     cluster: Option<Arc<Clustered>>,
     known: RwLock<Option<Known>>,
-    /// Held while libraries are loaded, so that only one thread does that. No worker takes it.
+    /// Ensures that only one thread loads libraries at a time. Workers never take this lock.
     loading: Mutex<()>,
     load: Mutex<Load>,
-    /// Held while the catalog is changed. It is taken before the lock of any key.
+    /// Serializes catalog changes. This lock must be acquired before any key lock.
     changing: Mutex<()>,
-    /// On a replicated server: the setting that the feed has got last.
+    /// On a replicated server, the catalog most recently sent to the replication feed.
     described: Mutex<Described>,
 }
 
-/// The load that workers have asked for.
+/// The state of the background catalog load requested by workers.
 #[derive(Default)]
 enum Load {
     #[default]
     Idle,
     Started,
-    /// The next request gets the error, and the one after it tries again.
+    /// The load failed. The next request receives this error, and the following one retries the
+    /// load.
     Failed(CommandError),
 }
 
 enum Found {
     Known(Arc<Catalog>),
-    /// The epoch and the payload of a catalog that is not loaded yet.
+    /// The stored catalog has changed and must be loaded from this epoch and payload.
     Changed(u64, Option<Vec<u8>>),
 }
 
 #[derive(Default)]
 struct Described {
     setting: Option<String>,
-    /// Whether replicas may have another catalog, from an earlier leader.
+    /// Whether replicas may have received a different catalog from an earlier leader.
     is_in_doubt: bool,
 }
 
 struct Known {
-    /// The epoch of the topology; 0 for a single server.
+    /// The topology epoch for which this catalog is current, or 0 on a standalone server.
     epoch: u64,
     payload: Option<Vec<u8>>,
     catalog: Arc<Catalog>,
-    /// The catalog in the batch of a transaction, while that batch is in flight.
+    /// The catalog written by a transaction whose batch is still in flight.
     proposed: Option<Box<Known>>,
 }
 
@@ -89,7 +95,8 @@ impl Known {
         Known { epoch, payload, catalog, proposed: None }
     }
 
-    /// A client that has seen the keys of a transaction must see its catalog, too.
+    /// Returns the proposed catalog if its batch has been applied, and the committed one otherwise.
+    /// A client that can see a transaction's keys must also see its catalog changes.
     fn newest(&self, data: &Data) -> &Arc<Catalog> {
         let Some(proposed) = &self.proposed else { return &self.catalog };
         let payload = proposed.payload.as_deref();
@@ -103,10 +110,10 @@ impl CatalogStore {
         CatalogStore { cluster, ..CatalogStore::default() }
     }
 
-    /// The current catalog. It may have to load libraries, so this is not for workers.
+    /// Returns the current catalog. This may block to load libraries, so workers must not call it.
     ///
     /// # Errors
-    /// If the stored one cannot be read.
+    /// Fails if the stored catalog cannot be read.
     pub(crate) fn current(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
         if let Some(catalog) = self.up_to_date(data) {
             return Ok(catalog);
@@ -121,11 +128,12 @@ impl CatalogStore {
         }
     }
 
-    /// The current catalog, for a worker. `None` while another thread has to load it: the first such
-    /// call runs `start_load`, which must lead to a call of [`load`](CatalogStore::load).
+    /// Returns the current catalog without loading libraries, or `None` if a background thread must
+    /// load it first. The first call that returns `None` invokes `start_load`, which must arrange
+    /// for [`load`](CatalogStore::load) to be called.
     ///
     /// # Errors
-    /// If the stored one cannot be read.
+    /// Fails if the stored catalog cannot be read.
     pub(crate) fn loaded(
         &self,
         data: &Data,
@@ -158,18 +166,19 @@ impl CatalogStore {
         Ok(None)
     }
 
-    /// Loads the catalog for the workers that wait for it.
+    /// Loads the catalog on behalf of the workers that are waiting for it.
     pub(crate) fn load(&self, data: &Data) {
         let outcome = self.current(data);
         *self.load.lock() = outcome.map_or_else(Load::Failed, |_| Load::Idle);
     }
 
-    /// Whether workers must wait for [`load`](CatalogStore::load).
+    /// Returns whether workers must wait for a background [`load`](CatalogStore::load) to finish.
     pub(crate) fn is_loading(&self) -> bool {
         matches!(*self.load.lock(), Load::Started)
     }
 
-    /// The catalog that was loaded last. It may be outdated, and is empty after a start.
+    /// Returns the most recently loaded catalog, which may be stale and is empty right after
+    /// startup.
     pub(crate) fn last_known(&self) -> Arc<Catalog> {
         self.known.read().as_ref().map(|known| Arc::clone(&known.catalog)).unwrap_or_default()
     }
@@ -180,7 +189,7 @@ impl CatalogStore {
         known.as_ref().filter(|known| known.epoch == epoch).map(|it| Arc::clone(it.newest(data)))
     }
 
-    /// Compares the stored catalog with the known one.
+    /// Reads the stored catalog and checks whether the cached one still matches it.
     fn look_up(&self, data: &Data) -> Result<Found, CommandError> {
         let epoch = self.cluster.as_deref().map_or(0, epoch_of);
         let payload = match self.cluster.as_deref() {
@@ -196,7 +205,8 @@ impl CatalogStore {
         Ok(Found::Changed(epoch, payload))
     }
 
-    /// Makes the catalog of these entries the known one. Readers do not wait for its libraries.
+    /// Builds a catalog from `entries` and caches it. Libraries are loaded before the lock is
+    /// taken, so readers are not blocked.
     fn install(
         &self,
         data: &Data,
@@ -205,7 +215,7 @@ impl CatalogStore {
     ) -> Arc<Catalog> {
         let catalog = Arc::new(self.last_known().successor(data.config(), entries));
         let mut known = self.known.write();
-        // A change may have come first.
+        // A concurrent change may already have cached the catalog for this epoch.
         if let Some(known) = known.as_ref().filter(|known| known.epoch == epoch) {
             return Arc::clone(&known.catalog);
         }
@@ -213,11 +223,11 @@ impl CatalogStore {
         catalog
     }
 
-    /// Changes the catalog, and returns once the change is durable. Blocks. If another node changes
-    /// it at the same time, `change` is called again.
+    /// Applies `change` to the catalog, and blocks until the result is durable. If another node
+    /// modifies the catalog concurrently, `change` is called again.
     ///
     /// # Errors
-    /// That of `change`, or if the change cannot be stored.
+    /// Fails if `change` fails or the result cannot be stored.
     pub(crate) fn change(
         &self,
         data: &Data,
@@ -239,7 +249,8 @@ impl CatalogStore {
         self.announce(data, primary, cluster, outcome)
     }
 
-    /// Ends a change in a cluster. One that has failed may still be committed.
+    /// Propagates a cluster's catalog change to the replication feed and the other nodes. The feed
+    /// is updated even after an error, because the change may still have committed.
     fn announce(
         &self,
         data: &Data,
@@ -248,18 +259,19 @@ impl CatalogStore {
         outcome: CommandResult,
     ) -> CommandResult {
         self.describe(data, primary);
-        // The next command of the client may go to another node.
+        // Push the change to all nodes now, because the client's next command may go to any of
+        // them.
         outcome.inspect(|()| topology_settings::broadcast(cluster))
     }
 
-    /// What `change` makes of the current catalog.
+    /// Returns a copy of the current catalog with `change` applied.
     fn changed(
         &self,
         data: &Data,
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> Result<Catalog, CommandError> {
         let mut catalog = match self.current(data) {
-            // An invalid one is replaced.
+            // If the stored catalog is invalid, start from an empty one so that it can be replaced.
             Err(CommandError::Text(_)) => Catalog::default(),
             catalog => Catalog::clone(&*catalog?),
         };
@@ -267,8 +279,9 @@ impl CatalogStore {
         Ok(catalog)
     }
 
-    /// Adds the catalog of a replicated server to its feed, if it has changed since the last call.
-    /// It is in no batch, and this node may learn of a change late.
+    /// Sends a replicated server's catalog to the replication feed if it has changed since the last
+    /// call. This is needed because catalog changes are not part of any write batch, and this node
+    /// may learn of them late.
     pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
         let Some(cluster) = self.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
             return;
@@ -283,13 +296,15 @@ impl CatalogStore {
         }
     }
 
-    /// Adds the catalog to a feed that continues that of an earlier leader.
+    /// Resends the catalog unconditionally, for a replication feed that takes over from an earlier
+    /// leader.
     pub(crate) fn describe_again(&self, data: &Data, primary: &Primary) {
         self.described.lock().is_in_doubt = true;
         self.describe(data, primary);
     }
 
-    /// The entries for a dump. If the feed is on, it gets all later changes.
+    /// Returns the catalog entries to include in a dump. If the replication feed is active, it is
+    /// guaranteed to receive all later changes.
     pub(crate) fn for_snapshot(
         &self,
         data: &Data,
@@ -310,7 +325,8 @@ fn decoded(stored: Option<&[u8]>) -> Result<Vec<Entry>, CommandError> {
 
 fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<Entry>, CommandError> {
     let mut entries = decoded(stored.as_deref())?;
-    // An import into a directory does not check definitions. An invalid one would fail each restore.
+    // Drop invalid index definitions, which an offline import does not check for and which would
+    // make every restore fail.
     entries.retain(|entry| !matches!(entry, Entry::Index(it) if Definition::of_entry(it).is_err()));
     Ok(entries)
 }
@@ -319,13 +335,15 @@ fn entries_of_setting(setting: Option<&str>) -> Result<Vec<Entry>, CommandError>
     entries_of(setting.and_then(|text| BASE64.decode(text).ok()))
 }
 
-/// An empty catalog needs no setting.
+/// Encodes a stored catalog as the value of a topology setting, or returns `None` if the catalog is
+/// empty.
 fn setting_of(stored: &[u8]) -> Result<Option<String>, CommandError> {
     check_cluster_size(stored)?;
     Ok((stored != encode(&[])).then(|| BASE64.encode(stored)))
 }
 
-/// The same limit applies to each change and to a restore, so a cluster can restore its backups.
+/// Checks that a catalog is small enough for a cluster. Changes and restores share this limit, so
+/// that a cluster can always restore its own backups.
 pub(crate) fn check_cluster_size(stored: &[u8]) -> CommandResult {
     if stored.len() > MAX_CLUSTERED { Err(TOO_LARGE_FOR_CLUSTER) } else { Ok(()) }
 }
@@ -338,7 +356,7 @@ fn invalid(error: CommandError) -> CommandError {
     ))
 }
 
-/// The catalog in the store of a single server.
+/// Reads the serialized catalog from a standalone server's store.
 fn stored(data: &Data) -> Result<Option<Vec<u8>>, CommandError> {
     if let Some(payload) = data.reserved_value(FUNCTIONS)? {
         return Ok(Some(payload));
@@ -357,11 +375,12 @@ fn setting(cluster: &Clustered) -> Option<String> {
     topology_settings::get(cluster, FUNCTIONS_SETTING)
 }
 
-/// Writes the catalog to the store of a single server.
+/// Writes the serialized catalog to a standalone server's store.
 fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
-    // The size of the catalog is limited, so all its changes may use the reserve of a full disk.
+    // The catalog's size is bounded, so any change to it may use the reserved space when the disk
+    // is full.
     let shrinks = data.reserved_value(FUNCTIONS)?.is_some_and(|old| payload.len() <= old.len());
     batch.set_claim(if shrinks { aryavarth::Claim::Remove } else { aryavarth::Claim::Update });
     Ok(data.commit_reserved(batch)?)

@@ -9,7 +9,7 @@ use aryavarth_node::Clustered;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, ShardId, ShardMap};
 
-/// Maximum wait for writes to complete in a shard without a majority.
+/// How long to wait for a write to commit while its shard has no quorum.
 const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// Implements the keyspace's [`Cluster`] trait for the node of this server.

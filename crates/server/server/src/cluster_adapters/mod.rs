@@ -13,7 +13,7 @@ pub(crate) mod raft_log;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_node::NodeError;
 
-/// The error of a request to the cluster. Clients send a request again only for some codes.
+/// Converts a cluster error, choosing an error code that tells clients whether to retry.
 pub(crate) fn command_error(error: NodeError) -> CommandError {
     use aryavarth_replication::Error;
     match error {

@@ -1,5 +1,5 @@
-//! The Raft log of a shard. A batch is committed when a majority has it on disk and it is applied
-//! here.
+//! Connects a write queue to its shard's Raft group. A batch is committed once a quorum has it on
+//! disk and this node has applied it.
 //!
 //! ```text
 //!  propose ─▶ group ─▶ majority ─▶ applied ─┐ results of all queues, nearly in order
@@ -8,10 +8,10 @@
 //!                                     CompletionTask ─▶ each queue in order ─▶ wake the workers once
 //! ```
 //!
-//! A few batches are in flight at once. Later writes are gathered, and proposed as one batch when
-//! it is as large as the last one, or when that one has completed. So the busier a shard is, the
-//! more commands share a log entry. The task also flushes queues that have waited long enough for
-//! more writes.
+//! Only a few batches are in flight at a time. Later writes accumulate in the open batch, which is
+//! proposed when it is as large as the previous batch or when that batch completes. The busier a
+//! shard is, the more commands therefore share a log entry. The completion task also flushes queues
+//! that have waited long enough for more writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,12 +29,13 @@ use aryavarth_write_path::{
 };
 use tokio::sync::mpsc;
 
-/// Maximum number of batches of one queue in flight.
+/// Maximum number of batches in flight per queue.
 const WINDOW: usize = 2;
-/// Maximum number of results taken at once.
+/// Maximum number of results that the completion task dequeues at a time.
 const TAKEN_AT_ONCE: usize = 1024;
 
-/// Maximum number of effects that are completed before other tasks of the thread continue.
+/// Maximum number of effects that are completed inline. Larger completions run as blocking work, so
+/// that the thread's other tasks can continue.
 const COMPLETED_INLINE: usize = 4096;
 
 /// The result of a batch.
@@ -52,7 +53,8 @@ pub(crate) struct CompletionSender {
 }
 
 impl CompletionSender {
-    /// Has no effect once the task has ended: then no reply waits for the result.
+    /// Sends a batch's outcome to the completion task. If the task has exited, the outcome is
+    /// dropped, because no reply is waiting for it.
     fn send(&self, batch: BatchId, effects: usize, outcome: Result<(), BatchError>) {
         let _ = self.results.send(Completion { batch, effects, outcome });
     }
@@ -150,23 +152,24 @@ impl Log for RaftLog {
     }
 }
 
-/// Completes the batches of all queues, each queue in order.
+/// The async task that completes the batches of all queues, preserving each queue's order.
 pub(crate) struct CompletionTask {
     incoming: mpsc::UnboundedReceiver<Completion>,
     queues: BTreeMap<usize, PendingResults>,
 }
 
-/// Results of a queue that wait for earlier batches.
+/// Buffers a queue's out-of-order results until the earlier batches have completed.
 struct PendingResults {
     queue_id: QueueId,
     next: BatchNumber,
     early: BTreeMap<BatchNumber, Result<(), BatchError>>,
-    /// Until when the queue waits for more writes, by the monotonic clock.
+    /// Monotonic deadline at which the queue stops waiting for more writes and is flushed.
     gathers_until: Option<Duration>,
 }
 
 impl PendingResults {
-    /// Completes the next batches. Returns the last of them.
+    /// Consumes the results that are next in order, recording any failures, and returns the last
+    /// batch number consumed.
     fn advance(&mut self, write_queues: &WriteQueues) -> Option<BatchNumber> {
         let mut last = None;
         while let Some(outcome) = self.early.remove(&self.next) {
@@ -181,13 +184,13 @@ impl PendingResults {
 }
 
 impl CompletionTask {
-    /// Also returns the sender for results.
+    /// Creates the task and the sender through which it receives results.
     pub fn new() -> (CompletionTask, CompletionSender) {
         let (sender, incoming) = mpsc::unbounded_channel();
         (CompletionTask { incoming, queues: BTreeMap::new() }, CompletionSender { results: sender })
     }
 
-    /// Runs until all senders are gone.
+    /// Completes batches until all senders have been dropped.
     pub async fn run(mut self, write_queues: WriteQueues, wake: impl Fn() + Send) {
         let mut taken = Vec::new();
         loop {
@@ -253,7 +256,7 @@ mod tests {
 
     use super::*;
 
-    /// A log that refuses all batches while `refuses` is set.
+    /// A fake log that rejects all batches while `refuses` is set.
     struct Fickle {
         completions: CompletionSender,
         refuses: Arc<AtomicBool>,
@@ -294,7 +297,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let completing = completion_task.run(write_queues.clone(), || ());
         let timeout = std::time::Duration::from_millis(10);
-        // The task does not end by itself, as the log could send more results.
+        // Use a timeout, because the task keeps running as long as the log can send more results.
         let ended = runtime.block_on(async { tokio::time::timeout(timeout, completing).await });
         assert!(ended.is_err());
         assert_eq!(queue.outcomes().completed(), BatchNumber(2));
@@ -314,7 +317,7 @@ mod tests {
         transaction.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
         transaction.flush();
 
-        // The only thread takes the tasks in this order.
+        // The runtime's single thread starts the tasks in the order in which they are spawned.
         runtime.spawn(completion_task.run(write_queues.clone(), || ()));
         let (heartbeat, received) = std::sync::mpsc::channel();
         runtime.spawn(async move { heartbeat.send(()) });

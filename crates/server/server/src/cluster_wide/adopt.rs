@@ -1,7 +1,8 @@
-//! Puts the cluster-wide settings and users of a topology in force on this node.
+//! Applies a topology's cluster-wide settings and users to this node.
 //!
 //! # Invariant
-//! - Only entries that have changed are applied. So a local change lasts until its entry changes.
+//! - Only entries that have changed are applied, so a local override lasts until the corresponding
+//!   cluster-wide entry changes.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +18,16 @@ use crate::server::Server;
 
 #[derive(Default)]
 pub(super) struct Adopted {
-    /// `None` before the first topology.
+    /// The epoch of the last topology applied, or `None` before the first.
     epoch: Option<Epoch>,
     shared: Shared,
-    /// The values that cluster-wide settings have replaced.
+    /// The local values that cluster-wide settings have overridden, which are restored if those
+    /// settings are removed.
     own_values: BTreeMap<String, String>,
 }
 
-/// Called with each topology that the node gets, before clients see it.
+/// Applies the cluster-wide settings and users in `topology`. Called for each new topology before
+/// it becomes visible to clients.
 pub(crate) fn adopt(server: &Server, topology: &Topology) {
     let mut adopted = server.shared.adopted.lock();
     if adopted.epoch >= Some(topology.epoch()) {
@@ -32,7 +35,7 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
     }
     let is_first = adopted.epoch.replace(topology.epoch()).is_none();
     let Ok(new) = super::stored(topology) else {
-        // The error could quote the digest of a password.
+        // Do not log the parse error, because it could contain a password digest.
         return tracing::error!("cluster-wide settings unreadable: the old ones stay in use");
     };
     if server.config.current().cluster_wide_settings == Switch::Yes {
@@ -51,7 +54,8 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
             server.warn_of_overridden_users();
         }
     }
-    // The first topology is the one from before the restart. The file may have been edited since.
+    // Do not save for the first topology, which dates from before the restart, because the ACL file
+    // may have been edited since.
     if !is_first
         && new.users_saved > old.users_saved
         && let Some(path) = &server.config.current().aclfile
@@ -70,7 +74,8 @@ fn adopt_settings(server: &Server, adopted: &mut Adopted, new: &Shared) {
     let values: Vec<_> = values.map(|(name, value)| (name.clone(), value.clone())).collect();
     let pairs: Vec<_> = values.iter().map(|it| (it.0.as_bytes(), it.1.as_bytes())).collect();
     let set = |pairs: &[_]| server.config.set_shared(pairs, |it| server.reconfigure(it));
-    // In one step if possible: a new `maxmemory` must not evict by the old policy.
+    // Apply all settings atomically if possible, so that a new `maxmemory` does not evict under the
+    // old policy.
     let are_set = pairs.is_empty() || set(&pairs).is_ok();
     for ((setting, value), pair) in values.iter().zip(&pairs) {
         let value = redacted(setting, value);
@@ -96,8 +101,8 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &Shared, new: &Shared) 
         match acl.parse_shared(name, line) {
             Ok(user) if entry.deleted > old.and_then(|old| old.deleted) => Update::Recreated(user),
             Ok(user) => Update::Changed(user),
-            // A newer release may have stored rules that this one does not know. Older rules could
-            // grant too much.
+            // A newer release may have stored rules that this one cannot parse. Lock the user out,
+            // because keeping the old rules could grant too much.
             Err(_) => {
                 tracing::error!(
                     user = name,
@@ -108,12 +113,14 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &Shared, new: &Shared) 
         }
     };
     let entries = new.users.iter().map(|(name, entry)| (name.as_bytes(), update(name, entry)));
-    // The way out of a lockout: the node admits a user that the operator has added to its file.
+    // Disabling `cluster-wide-settings` lets an operator recover from a lockout, because the node
+    // then accepts users added to its own ACL file.
     let obeys = config.current().cluster_wide_settings == Switch::Yes;
     acl.set_shared(entries.collect(), new.own_users.clone().filter(|_| obeys));
 }
 
-/// Closes connections from before the node joined. Their logins were checked against its own users.
+/// Closes the connections opened before the node joined the cluster, whose logins were only checked
+/// against its local users.
 fn close_early_clients(clients: &Clients, workers: &Workers) {
     for client in clients.all() {
         if matches!(client.origin(), Origin::Network { .. } | Origin::File(_)) {

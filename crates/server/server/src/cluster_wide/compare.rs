@@ -1,4 +1,4 @@
-//! Finds the settings and users in which nodes differ, for `CLUSTER STATUS`.
+//! Finds the settings and users that differ between nodes, for `CLUSTER STATUS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::redacted;
 use crate::cluster_wide::SharedState;
 
-/// The digest of a profile, and the state of which it was computed.
+/// A cached digest of this node's settings and users, with the configuration and ACL generation
+/// from which it was computed.
 pub(super) struct CachedDigest {
     config: Arc<Config>,
     generation: u64,
@@ -28,7 +29,8 @@ pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
     Profile { settings: settings.collect(), users: users.collect() }
 }
 
-/// The digest of this node's profile. Each heartbeat has it, so it is computed only after a change.
+/// Returns the digest of this node's settings and users. It is sent in every heartbeat, so it is
+/// cached until they change.
 pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) -> u64 {
     let config = live.current();
     let generation = acl.generation();
@@ -41,7 +43,8 @@ pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) ->
     cached.get_or_insert_with(compute).digest
 }
 
-/// The cluster-wide entries as this node knows them, and the differences between `groups`.
+/// Returns the cluster-wide entries known to this node, and the differences between the node
+/// profiles in `groups`.
 pub(crate) fn status(cluster: Option<&Clustered>, groups: &[ProfileGroup]) -> SharedStatus {
     let topology = cluster.and_then(|it| it.views.newest().topology.clone());
     let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
@@ -85,7 +88,8 @@ fn differing_users(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String,
     differing.collect()
 }
 
-/// The nodes by their value; `None` if all have the same one, and the cluster wants no other.
+/// Groups the nodes by their value. Returns `None` if they all agree with each other and with the
+/// cluster-wide value `wanted`, if there is one.
 fn variants<'g, T: Ord>(
     groups: &'g [ProfileGroup],
     wanted: Option<T>,
@@ -102,7 +106,7 @@ fn variants<'g, T: Ord>(
     }
     let variant = |(value, nodes)| Variant { value: show(value), nodes: Vec::from_iter(nodes) };
     let mut variants: Vec<Variant> = by_value.into_iter().map(variant).collect();
-    // The order of hashes would depend on passwords.
+    // Sort by node, because ordering by hash would make the output depend on passwords.
     variants.sort_by(|one, other| one.nodes.cmp(&other.nodes));
     Some(variants)
 }

@@ -1,5 +1,5 @@
-//! Changes the cluster-wide settings and users in the log of the meta group. Blocks, so it runs in
-//! jobs, and never while a write queue is locked.
+//! Commits changes to cluster-wide settings and users through the meta group's log. This blocks, so
+//! it runs in background jobs and never while a write queue is locked.
 
 use std::sync::Arc;
 
@@ -18,11 +18,13 @@ use crate::proxy::replicated::Replicated;
 use crate::server::Server;
 use crate::topology_settings;
 
-/// Maximum size of all entries as JSON. Each change of the topology sends them to all nodes.
+/// Maximum size of all entries as JSON, in bytes. They are sent to every node with each topology
+/// change.
 const MAX_BYTES: usize = 128 << 10;
-/// Further bytes for changes that add no user, so that a revocation succeeds at the limit.
+/// Extra bytes allowed for changes that add no user, so that access can still be revoked at the
+/// size limit.
 const RESERVE: usize = 16 << 10;
-/// How often a change is tried while other changes come first.
+/// Maximum number of attempts for a change that conflicts with concurrent changes.
 const ATTEMPTS: usize = 8;
 
 const NO_CLUSTER: CommandError = CommandError::text(
@@ -36,7 +38,7 @@ const TOO_LARGE: CommandError = CommandError::text(
 const REVOKED: CommandError =
     CommandError::text("NOPERM The login or its permission was revoked: log in again");
 
-/// The client that asks for a change, and its command.
+/// The client that requested a cluster-wide change, and the command that it used.
 pub(crate) struct Author {
     client: Arc<Client>,
     login: Login,
@@ -51,7 +53,8 @@ impl Author {
         Author { client, login, database: session.database(), command }
     }
 
-    /// Checks the author's permission again: a node that was cut off may have had outdated users.
+    /// Rechecks the author's permission, because a partitioned node may have admitted the command
+    /// based on stale users.
     fn check(&self, acl: &AclStore, replicated: Option<&Replicated>) -> CommandResult {
         let mut login = self.login.clone();
         if revocation::is_revoked(acl, replicated, &self.client, &mut login) {
@@ -61,7 +64,8 @@ impl Author {
         login.last_seen().permits(self.command, &words[..], self.database).map_err(|_| REVOKED)
     }
 
-    /// Runs `store`. If that changes the author's own user, its connection stays for the reply.
+    /// Runs `store`, ensuring that the author stays connected to receive the reply even if the
+    /// change affects its own user.
     fn spared(&self, new: &Shared, store: impl FnOnce() -> CommandResult) -> CommandResult {
         let name = String::from_utf8_lossy(self.login.last_seen().name());
         let line = match new.users.get(&*name) {
@@ -75,8 +79,9 @@ impl Author {
     }
 }
 
-/// Stores the result of `edit`, which gets the entries and the epoch for new ones. Runs it again if
-/// another change came first. Returns when the reachable nodes have applied the result.
+/// Applies `edit` to the cluster-wide entries and commits the result, retrying if a concurrent
+/// change wins. `edit` also receives the epoch with which to stamp new entries. Returns once all
+/// reachable nodes have applied the result.
 pub(super) fn update<T>(
     server: &Server,
     author: &Author,
@@ -87,7 +92,8 @@ pub(super) fn update<T>(
     let editing = server.shared.editing.lock();
     let mut attempt = 1;
     let outcome = loop {
-        // An edit that changes nothing in an old topology would be lost.
+        // Fetch the latest topology, because an edit that is a no-op against a stale one would be
+        // silently lost.
         let topology = node.newest_topology().map_err(command_error)?;
         author.check(&server.acl, server.replicated.as_ref())?;
         let old = topology.settings().get(SHARED_SETTING);
@@ -100,14 +106,15 @@ pub(super) fn update<T>(
         let Err(error) = author.spared(&shared, store) else { break outcome };
         let now = node.newest_topology().map_err(command_error)?;
         match now.settings().get(SHARED_SETTING) {
-            // The change was stored, and its answer was lost.
+            // The change was committed, but the response was lost.
             Some(stored) if *stored == new => break outcome,
             stored if stored == old || attempt == ATTEMPTS => return Err(error),
             _ => attempt += 1,
         }
     };
     drop(editing);
-    // A slow node may not know its own change yet. The change is committed even if this fails.
+    // Refresh the topology, because a lagging node may not have seen its own change yet. Errors are
+    // ignored since the change is already committed.
     let _ = node.newest_topology();
     if let Some(member) = node.member() {
         node.handle().block_on(member.broadcast_topology());
@@ -115,7 +122,8 @@ pub(super) fn update<T>(
     Ok(outcome)
 }
 
-/// The entries as JSON. `users` is the number of users before the change.
+/// Serializes the entries as JSON and enforces the size limit. `users` is the number of user
+/// entries before the change.
 fn encode(
     acl: &AclStore,
     replicated: Option<&Replicated>,
@@ -123,8 +131,8 @@ fn encode(
     users: usize,
 ) -> Result<String, CommandError> {
     let mut text = serde_json::to_string(shared).map_err(CommandError::because)?;
-    // Applications create and delete users without end. The nodes of a sharded cluster may have
-    // different users, so one of them cannot list those of all.
+    // Tombstones of deleted users can accumulate indefinitely, so compact them. This is not
+    // possible in a sharded cluster, where no node knows the local users of all the others.
     if text.len() > MAX_BYTES && replicated.is_some() {
         forget_deleted_users(acl, shared);
         text = serde_json::to_string(shared).map_err(CommandError::because)?;
@@ -133,7 +141,7 @@ fn encode(
     if text.len() > limit { Err(TOO_LARGE) } else { Ok(text) }
 }
 
-/// Replaces the entries of deleted users by the list of the own users that remain.
+/// Replaces the tombstones of deleted users with an allowlist of the local users that remain.
 fn forget_deleted_users(acl: &AclStore, shared: &mut Shared) {
     let own = shared.own_users.get_or_insert_with(|| {
         acl.names().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()

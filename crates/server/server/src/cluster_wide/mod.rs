@@ -1,20 +1,22 @@
-//! Cluster-wide settings and users. They are one setting of the topology, so they reach each node
-//! with it.
+//! Settings and ACL users that apply to every node of a cluster.
+//!
+//! They are stored together as a single topology setting. A change is committed through the meta
+//! group's Raft log, and each node applies it on receiving the new topology:
 //!
 //! ```text
 //!  CONFIG CLUSTER-SET, ACL CLUSTER-SETUSER ─▶ edit ─▶ meta group ─▶ each node: adopt ─▶ LiveConfig, AclStore
 //!  CONFIG SET, ACL on a replicated server ────┘
 //! ```
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `edit.rs` | changes the stored entries |
-//! | `settings.rs`, `users.rs` | the change of each command |
-//! | `revocation.rs` | which logins a change ends |
-//! | `peer_port.rs` | which changes need a secret of the cluster |
-//! | `adopt.rs` | puts them in force on this node |
-//! | `start.rs` | lets clients wait until a restarted node has them |
-//! | `compare.rs` | where nodes differ, for `CLUSTER STATUS` |
+//! | `edit.rs` | commits changes to the stored entries |
+//! | `settings.rs`, `users.rs` | implement the change that each command makes |
+//! | `revocation.rs` | decides which logins a change revokes |
+//! | `peer_port.rs` | rejects changes that are unsafe without a cluster secret |
+//! | `adopt.rs` | applies the entries on this node |
+//! | `start.rs` | delays clients until a restarted node has the current entries |
+//! | `compare.rs` | finds differences between nodes, for `CLUSTER STATUS` |
 
 pub(crate) mod adopt;
 pub(crate) mod compare;
@@ -33,7 +35,7 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use aryavarth_topology::shared::Shared;
 use parking_lot::Mutex;
 
-/// The state of a node.
+/// This node's state for applying and editing cluster-wide settings and users.
 #[derive(Default)]
 pub(crate) struct SharedState {
     adopted: Mutex<adopt::Adopted>,
@@ -50,7 +52,8 @@ fn stored(topology: &Topology) -> serde_json::Result<Shared> {
     text.map_or_else(|| Ok(Shared::default()), |text| serde_json::from_str(text))
 }
 
-/// The value of a setting for logs and `CLUSTER STATUS`.
+/// Returns a setting's value for display in logs and `CLUSTER STATUS`, redacting it if it is a
+/// secret.
 fn redacted<'v>(setting: &str, value: &'v str) -> &'v str {
     if is_secret(setting.as_bytes()) { "(redacted)" } else { value }
 }

@@ -1,5 +1,5 @@
-//! Keeps a cluster without a secret from restricting its clients while it runs. Any process could
-//! imitate a member, and bypass the restriction through the peer port.
+//! Prevents client restrictions from being enabled at runtime in a cluster that has no secret. Any
+//! process could bypass them by impersonating a node on the peer port.
 
 use aryavarth_acl::User;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -12,18 +12,19 @@ const NO_SECRET: &str = "the cluster has no secret, so any process could read al
                          the peer port: restart all nodes with the same `cluster-secret-file`";
 
 impl SharedState {
-    /// `config` has the settings at the start.
+    /// Creates the state from the configuration in effect at startup.
     pub(crate) fn new(config: &Config) -> SharedState {
         let is_peer_port_open = config.cluster == Switch::Yes
             && config.cluster_secret_file.is_none()
             && config.peer_tls_cert_file.is_none()
-            // Otherwise `masterauth` is the secret, or the node does not start.
+            // If clients are restricted at startup, either `masterauth` serves as the cluster
+            // secret or the node refuses to start.
             && config.client_protection().is_none();
         SharedState { is_peer_port_open, ..SharedState::default() }
     }
 }
 
-/// Called before a setting gets a value.
+/// Rejects a new setting value that would restrict clients while the peer port is unauthenticated.
 pub(crate) fn check_setting(
     config: &LiveConfig,
     shared: &SharedState,
@@ -41,7 +42,8 @@ pub(crate) fn check_setting(
     Err(Declined { setting, why: NO_SECRET.to_owned() })
 }
 
-/// Called before a user gets these rules. Only `default` matters: each client can be that user.
+/// Rejects restrictions on the `default` user while the peer port is unauthenticated. Other users
+/// do not matter, because any client can act as an unrestricted `default`.
 pub(crate) fn check_user(shared: &SharedState, user: &User) -> CommandResult {
     let is_open = user.is_enabled() && user.needs_no_password() && user.is_unrestricted();
     match shared.is_peer_port_open && user.name() == b"default" && !is_open {
@@ -50,7 +52,8 @@ pub(crate) fn check_user(shared: &SharedState, user: &User) -> CommandResult {
     }
 }
 
-/// Fails if a node was restarted without the secret, and the cluster's users restrict clients.
+/// Fails if this node was restarted without the cluster secret although the cluster-wide `default`
+/// user is restricted.
 pub(super) fn check_adopted_user(shared: &SharedState, default: &User) -> Result<(), NodeError> {
     check_user(shared, default).map_err(|_| {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");

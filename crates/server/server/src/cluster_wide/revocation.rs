@@ -1,12 +1,12 @@
-//! Which logins a change of cluster-wide users ends.
+//! Decides which connections are closed when a cluster-wide user changes.
 //!
-//! | change | ends the user's connections |
+//! | change | connections of that user that are closed |
 //! |---|---|
-//! | deleted | on each node |
-//! | `off` | on each node of a replicated server |
-//! | their password removed | those that a follower serves itself; `CLIENT KILL` cannot see them |
+//! | user deleted | all, on every node |
+//! | user set to `off` | all, on every node of a replicated server |
+//! | the connection's password removed | those that a follower serves itself, because `CLIENT KILL` cannot see them |
 //!
-//! The connection that has made the change stays, unless its user is deleted.
+//! The connection that made the change stays open unless its own user was deleted.
 
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::proxy::replicated::Replicated;
 
-/// What [`Client::is_author_of`] takes for a user's line; `None` for a deleted user.
+/// Hashes a user's ACL line for [`Client::is_author_of`]. `line` is `None` for a deleted user.
 pub(super) fn hash(line: Option<&[u8]>) -> u64 {
     xxh3_64(line.unwrap_or_default())
 }
@@ -23,7 +23,8 @@ pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
     client.is_author_of(hash(None))
 }
 
-/// Whether a client that has logged in must lose its connection.
+/// Returns whether an authenticated client's login has been revoked, so that it must be
+/// disconnected.
 pub(crate) fn is_revoked(
     acl: &AclStore,
     replicated: Option<&Replicated>,
@@ -32,7 +33,8 @@ pub(crate) fn is_revoked(
 ) -> bool {
     let Some(user) = login.user(acl).cloned() else { return true };
     let Some(replicated) = replicated else { return false };
-    // The leader keeps them, as Redis does: applications get a new password one by one.
+    // Like Redis, the leader keeps connections whose password was removed, so that applications can
+    // switch to a new password one at a time.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
     let is_author = || client.is_author_of(hash(Some(&user.line())));
     !(user.is_enabled() && is_accepted || is_author())

@@ -1,4 +1,4 @@
-//! The changes of cluster-wide settings that commands make.
+//! Implements the commands that change cluster-wide settings.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::{Assignments, Changes, LiveConfig, SetError};
@@ -10,7 +10,7 @@ use crate::cluster_wide::SharedState;
 use crate::server::Server;
 use crate::server::reconfigure::room_for_clients;
 
-/// `CONFIG CLUSTER-SET`. Nodes apply each value again, even if it is the same.
+/// Implements `CONFIG CLUSTER-SET`. Every node reapplies each value, even if it is unchanged.
 pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -> CommandResult {
     check_protections(&server.config, &server.shared, values)?;
     update(server, author, |shared, epoch| {
@@ -19,7 +19,7 @@ pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -
     })
 }
 
-/// Returns the number of settings that were cluster-wide.
+/// Removes the named cluster-wide settings, and returns how many of them existed.
 pub(crate) fn unset(
     server: &Server,
     author: &Author,
@@ -30,11 +30,12 @@ pub(crate) fn unset(
     })
 }
 
-/// `CONFIG SET` on a replicated server: all values, or none.
+/// Implements `CONFIG SET` on a replicated server, applying either all values or none.
 pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> CommandResult {
     check_max_clients(&server.config, &values.shared)?;
     check_protections(&server.config, &server.shared, &values.shared)?;
-    // First, as these can be undone, and shared values may need them.
+    // Apply the local values first, because they can be rolled back and the cluster-wide values may
+    // depend on them.
     let before = set_local(server, &values.local)?.before;
     if let Err(error) = update(server, author, |shared, epoch| edit(server, shared, epoch, values))
     {
@@ -46,7 +47,8 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
         return Err(error);
     }
     if let Some(password) = &values.password {
-        // The new password is in force. Only `CONFIG GET` and `CONFIG REWRITE` need this copy.
+        // The new password is already in effect. This copy only serves `CONFIG GET` and
+        // `CONFIG REWRITE`.
         server.config.set(&[(b"requirepass", password.as_bytes())], |_| Ok(()))?;
     }
     Ok(())
@@ -55,7 +57,8 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
 fn edit(server: &Server, shared: &mut Shared, epoch: u64, values: &Assignments) -> CommandResult {
     let config = server.config.current();
     for (name, value) in &values.shared {
-        // Some libraries set the same value with each new connection.
+        // Skip unchanged values, because some client libraries set the same value on every new
+        // connection.
         let is_stored = shared.settings.get(*name).is_some_and(|entry| entry.value == *value);
         if !is_stored || config.shown(name) != *value {
             put(shared, epoch, name, value);
@@ -70,7 +73,7 @@ fn put(shared: &mut Shared, epoch: u64, name: &str, value: &str) {
     shared.settings.insert(name.into(), Entry { value: value.into(), epoch, deleted: None });
 }
 
-/// Refuses a protection that the peer port would bypass.
+/// Rejects security settings that could be bypassed through an unauthenticated peer port.
 fn check_protections(
     config: &LiveConfig,
     shared: &SharedState,

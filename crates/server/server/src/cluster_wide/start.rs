@@ -1,5 +1,5 @@
-//! Lets new connections wait until a restarted node has the newest cluster-wide users. Otherwise a
-//! user that was deleted while the node was down could log in.
+//! Delays new connections until a restarted node has the latest cluster-wide users. Otherwise, a
+//! user that was deleted while the node was down could still log in.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,26 +14,28 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use super::SharedState;
 use crate::topology_settings;
 
-/// How long to wait for the leader of the meta group, if the node knows of cluster-wide entries. The
-/// wait is limited, as operators must be able to reach a node without a majority.
+/// How long to wait for the meta group's leader if the node knows of cluster-wide entries. The wait
+/// is bounded because operators must be able to connect when there is no quorum.
 const TIMEOUT: Timeout = Timeout::from_secs(5);
-/// The same if it knows of none. Any voter of the meta group that answers sends its topology.
+/// How long to wait for a current topology if the node knows of no cluster-wide entries. Any
+/// reachable voter of the meta group can supply its topology.
 const TIMEOUT_WITHOUT_ENTRIES: Timeout = Timeout::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl SharedState {
-    /// Whether new connections stay in the backlog of their listener.
+    /// Returns whether new connections are being left in the listen backlog instead of accepted.
     pub(crate) fn holds_clients(&self) -> bool {
         self.holds_clients.load(Ordering::Acquire)
     }
 }
 
-/// Called before the workers start.
+/// Makes a cluster node defer accepting connections. Must be called before the workers start.
 pub(crate) fn hold_clients(cluster: Option<&Clustered>, shared: &SharedState) {
     shared.holds_clients.store(cluster.is_some(), Ordering::Release);
 }
 
-/// Called after the node has started. Blocks until its topology is current, or the time is over.
+/// Blocks until the newly started node's topology is current or the timeout expires, and then
+/// starts accepting connections.
 pub(crate) fn admit_clients(
     cluster: &Clustered,
     shared: &SharedState,

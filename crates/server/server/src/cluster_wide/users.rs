@@ -1,4 +1,4 @@
-//! The changes of cluster-wide users that commands make.
+//! Implements the commands that change cluster-wide users.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,7 +26,8 @@ pub(crate) fn set(
     update(server, author, |shared, epoch| apply_rules(server, shared, epoch, name, rules))
 }
 
-/// Applies rules to the cluster-wide user, or else to this node's user of that name.
+/// Applies ACL rules to a cluster-wide user. If it has no entry yet, this node's local user of that
+/// name is the starting point.
 pub(super) fn apply_rules<R: AsRef<[u8]>>(
     server: &Server,
     shared: &mut Shared,
@@ -55,15 +56,15 @@ fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandR
     }
     let deleted = match shared.users.get(&name) {
         Some(old) => old.deleted,
-        // An earlier user of this name may have been deleted without an entry.
+        // An earlier user of this name may have been deleted without leaving a tombstone.
         None => (shared.own_users.is_some() && acl.get(user.name()).is_none()).then_some(epoch),
     };
     shared.users.insert(name, Entry { value: Some(line), epoch, deleted });
     Ok(())
 }
 
-/// Records the deletion even of unknown users, as another node may have them. Returns the number of
-/// users that the cluster or this node had.
+/// Deletes users cluster-wide, and returns how many existed in the cluster or on this node. Unknown
+/// names also get a tombstone, because another node may define them locally.
 pub(crate) fn delete(
     server: &Server,
     author: &Author,
@@ -83,7 +84,7 @@ pub(crate) fn delete(
     })
 }
 
-/// Returns the number of names that had an entry.
+/// Removes the cluster-wide entries of the named users, and returns how many existed.
 pub(crate) fn unset(
     server: &Server,
     author: &Author,
@@ -97,7 +98,7 @@ pub(crate) fn unset(
     })
 }
 
-/// `ACL LOAD`: the users of this node's file replace all users of all nodes.
+/// Implements `ACL LOAD`, replacing the users on all nodes with those in this node's ACL file.
 pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResult {
     let acl = &server.acl;
     let file = acl.read_file(path).map_err(CommandError::because)?;
@@ -106,7 +107,8 @@ pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResu
     }
     let names: BTreeSet<&[u8]> = file.users().map(User::name).collect();
     update(server, author, |shared, epoch| {
-        // Without a line, `default` stays: this node's `requirepass` may be a revoked password.
+        // If the file omits `default`, keep the current user rather than reverting to this node's
+        // `requirepass`, which may be a revoked password.
         if !names.contains(&b"default"[..]) && acl.default_login().needs_no_authentication() {
             return Err(CommandError::because(FileError::NoDefault(path.to_owned())));
         }
@@ -116,8 +118,8 @@ pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResu
     })
 }
 
-/// `ACL SAVE`: each node writes its file. Otherwise `ACL LOAD` at the next leader would restore old
-/// users.
+/// Implements `ACL SAVE` by making every node write its ACL file. Otherwise, `ACL LOAD` after a
+/// failover would restore stale users.
 pub(crate) fn save(server: &Server, author: &Author) -> CommandResult {
     update(server, author, |shared, epoch| {
         shared.users_saved = Some(epoch);

@@ -1,4 +1,4 @@
-//! What users may do, and what is said of them: the expected lines are those of Redis.
+//! Tests for ACL permissions and how users are described. The expected output matches Redis.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use aryavarth_topology::Database;
 
 use crate::command::registry;
 
-/// A store with the user `alice` of these rules.
+/// Returns an ACL store that contains the user `alice` with the given rules.
 fn alice(rules: &str) -> AclStore {
     let store = AclStore::new(registry::specs());
     set(&store, rules).unwrap();
@@ -25,7 +25,8 @@ fn line(store: &AclStore) -> String {
     line.strip_prefix("user alice ").unwrap().to_owned()
 }
 
-/// `ok`, or what is denied.
+/// Checks whether `alice` may run `request`. Returns `ok`, or the name of the command or key that
+/// was denied.
 fn run(store: &AclStore, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let spec = registry::resolve(words.as_slice()).unwrap();
@@ -215,7 +216,8 @@ fn keys_are_checked() {
         ("bitfield r1 set u8 0 1", "r1"),
         ("getex r1", "r1"),
         ("getex b1", "ok"),
-        // What reveals nothing of the value needs a pattern, whatever it gives.
+        // A command that reveals nothing about the value needs a matching key pattern, but either
+        // read or write access is enough.
         ("exists w1", "ok"),
         ("exists x1", "x1"),
         ("msetex 2 w1 v x1 v", "x1"),

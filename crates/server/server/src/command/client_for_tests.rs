@@ -1,4 +1,4 @@
-//! A client of a server without threads, for tests of commands.
+//! A test client that runs commands on a server without starting its threads.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub struct Client<'s> {
 }
 
 impl Client<'_> {
-    /// Calls `run` in place of the command.
+    /// Sets up the execution context for the request `words`, and calls `run` instead of the
+    /// command's handler.
     pub fn during<R>(
         &mut self,
         words: &[&str],
@@ -53,7 +54,8 @@ pub fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-/// Calls `test` with a client of a new server, and with the flag that makes the log refuse batches.
+/// Calls `test` with a client for a new server, and a flag that makes the log reject batches when
+/// set.
 pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");

@@ -1,4 +1,6 @@
-//! The connection itself: `PING ECHO AUTH HELLO RESET QUIT SELECT`.
+//! The connection commands: `PING`, `ECHO`, `AUTH`, `HELLO`, `RESET`, `QUIT` and `SELECT`.
+//!
+//! `HELLO` applies its options in this order:
 //!
 //! ```text
 //!  HELLO 3 AUTH alice secret SETNAME app
@@ -110,7 +112,7 @@ pub(super) const COMMANDS: &[Command] = &[
 fn ping(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let client = cx.session.client();
     if args.len() < 3 && cx.session.protocol() == Protocol::Two && client.is_subscriber() {
-        // An array as messages are, so that clients can read it among them.
+        // A RESP2 subscriber gets an array reply, so that it can be parsed like a Pub/Sub message.
         reply.array(2);
         reply.bulk(b"pong");
         reply.bulk(args.get(1).unwrap_or_default());
@@ -151,7 +153,8 @@ fn auth(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// Logs in, or records the failed attempt. `asked_by` is the name of the command as it was sent.
+/// Authenticates the client, or records the failure in the ACL log. `asked_by` is the command name
+/// as the client sent it.
 fn log_in(
     cx: &mut ServerContext<'_, '_>,
     asked_by: &[u8],
@@ -188,7 +191,7 @@ fn log_in(
     }
 }
 
-/// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
+/// Returns whether an `AUTH` or `HELLO` request carries credentials that this server would reject.
 pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) -> bool {
     if spec.special == Special::Auth
         && args.len() == 2
@@ -200,7 +203,7 @@ pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) 
         .is_some_and(|(name, password)| acl.authenticate(name, password).is_err())
 }
 
-/// The user and the password, if the request is a login.
+/// Returns the user name and password if the request is a login attempt.
 pub(crate) fn credentials<'a>(spec: &Registered, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match (spec.special, args.len()) {
         (Special::Hello, _) => parse_greeting(args).ok()?.login,
@@ -210,7 +213,7 @@ pub(crate) fn credentials<'a>(spec: &Registered, args: Args<'a>) -> Option<(&'a 
     }
 }
 
-/// What `HELLO` asks for.
+/// The parsed options of `HELLO`.
 #[derive(Default)]
 struct Greeting<'a> {
     protocol: Option<Protocol>,

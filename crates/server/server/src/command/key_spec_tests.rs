@@ -1,10 +1,10 @@
-//! The keys that the specifications of commands find.
+//! Tests that each command's key specifications find the right keys.
 
 use crate::command::Registered;
 use crate::command::registry::{find, find_full};
 use aryavarth_acl::spec::keys::*;
 
-/// The keys of a line, each as index:flags.
+/// Returns the keys of a command line, each formatted as `index:flags`.
 fn keys(line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
     let spec = find(words[0].as_bytes()).unwrap();

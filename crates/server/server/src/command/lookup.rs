@@ -1,4 +1,4 @@
-//! The command of a request, and the errors for unknown ones.
+//! Looks up the command for a request, and builds the errors for unknown commands.
 
 use aryavarth_acl::spec::{Properties, absent};
 use aryavarth_keyspace::Sender;
@@ -8,14 +8,15 @@ use aryavarth_resp::Args;
 use super::{cluster, registry};
 use crate::command::Registered;
 
-/// The command of a request, or its subcommand.
+/// Resolves a request to its command or subcommand, and checks the number of arguments.
 #[inline]
 pub(crate) fn resolve(
     name: &[u8],
     args: Args<'_>,
     sender: Sender,
 ) -> Result<&'static Registered, CommandError> {
-    // Files and sources may use the old name of a renamed command, or the new one.
+    // Files and replication sources may refer to a renamed command by either its original or its
+    // new name.
     let original = || registry::find_original(name).filter(|_| sender.is_trusted());
     let Some(spec) = registry::find(name).or_else(original) else {
         return Err(unknown(name, args));
@@ -34,7 +35,8 @@ pub(crate) fn resolve(
     }
 }
 
-/// The error for an unknown subcommand: that of Redis, or the reason if only Redis has it.
+/// Builds the error for an unknown subcommand. It matches Redis's message unless the subcommand
+/// exists in Redis, in which case it explains why it is unsupported.
 #[cold]
 fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
@@ -46,7 +48,8 @@ fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
     })
 }
 
-/// The error for an unknown command: that of Redis, or what this server lacks for it.
+/// Builds the error for an unknown command. It matches Redis's message unless the command belongs
+/// to a known unsupported feature, which is then named.
 #[cold]
 fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
     if let Some(kind) = absent::absent(name) {

@@ -1,8 +1,9 @@
-//! The commands that need a session or the server, and the registry of all commands. Those of the data types
-//! are in the crate `commands`.
+//! The commands that need a session or the server, and the registry of all commands. The data type
+//! commands are in a separate crate.
 //!
-//! To add a command, add an entry to the `COMMANDS` of its file, and a function below. The function gets
-//! a `ServerContext`, the arguments and the reply. It writes the reply or returns an error.
+//! To add a command, add an entry to the `COMMANDS` table of the appropriate file and write its
+//! handler below the table. The handler receives a `ServerContext`, the arguments and a reply
+//! buffer, and either writes the reply or returns an error.
 
 #[cfg(test)]
 mod acl_tests;

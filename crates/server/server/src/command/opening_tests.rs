@@ -1,5 +1,5 @@
-//! Runs every command with generated arguments, and compares the keys that it opens with those that
-//! `COMMAND GETKEYS` names and permissions are checked for.
+//! Runs every command with generated arguments, and checks that it only opens the keys that
+//! `COMMAND GETKEYS` reports, since those are the keys whose permissions are checked.
 //!
 //! ```text
 //!  documented arguments ─▶ options in any order, repeated ─▶ some words replaced ─▶ run
@@ -19,14 +19,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::command::client_for_tests::{Client, with_client};
 use crate::command::{Registered, registry};
 
-/// Number of requests for each command.
+/// Number of requests generated for each command.
 const ROUNDS: usize = 400;
-/// Number of requests after which the keys get new values.
+/// Number of requests after which the test keys are recreated.
 const REFILL_INTERVAL: usize = 20;
-/// Keys that `SORT` may open because a pattern leads to them.
+/// Prefix of the keys that `SORT` may open through a `BY` or `GET` pattern.
 const BY_PATTERN: &str = "weight:";
-/// Commands that open no key here: scripts leave that to other commands, `SPUBLISH` has a channel, and
-/// the last two need a cluster and an index.
+/// Commands that declare keys but open none in this test. Scripts only open keys through other
+/// commands, the key of `SPUBLISH` is a channel, `CLUSTER REPAIR` needs a cluster, and `FT.DEL`
+/// needs an index.
 const WITHOUT_KEYS: [&str; 9] = [
     "eval",
     "evalsha",
@@ -41,7 +42,8 @@ const WITHOUT_KEYS: [&str; 9] = [
 /// The value of a reserved key. No reply may contain it.
 const HIDDEN: &str = "hidden-value";
 
-/// Keys, each with the commands that write it. Many are also names of options.
+/// The test keys and the commands that create them. Many are deliberately named after command
+/// options.
 const KEYS: &[(&str, &[&[&str]])] = &[
     ("text", &[&["SET", "text", "7"]]),
     ("STORE", &[&["RPUSH", "STORE", "1", "2"]]),
@@ -63,7 +65,7 @@ fn keys(random: &mut Rng) -> &'static str {
     KEYS[random.usize(..KEYS.len())].0
 }
 
-/// Writes all keys.
+/// Recreates all test keys.
 fn fill(client: &mut Client<'_>) {
     for (key, commands) in KEYS {
         client.run(&["DEL", key]);
@@ -75,7 +77,7 @@ fn fill(client: &mut Client<'_>) {
 struct Generator {
     random: Rng,
     words: Vec<String>,
-    /// The place of the number of keys that follow.
+    /// Index of a `numkeys` argument whose value has yet to be filled in.
     count: Option<usize>,
 }
 
@@ -84,7 +86,7 @@ impl Generator {
         self.random.usize(..chance) == 0
     }
 
-    /// A word that is a value, a name, a key or an option.
+    /// Returns a random argument, which may be a value, a name, a key or an option keyword.
     fn any_word(&mut self) -> String {
         const WORDS: [&str; 21] = [
             "0",
@@ -167,7 +169,7 @@ impl Generator {
         self.words.push(word);
     }
 
-    /// Options between other arguments, in any order. Some are left out, others repeated.
+    /// Appends a random sequence of `options`, in which some may be omitted or repeated.
     fn add_options(&mut self, options: &[Argument]) {
         for _ in 0..self.random.usize(..=options.len() + 1) {
             let option = self.random.usize(..options.len());
@@ -200,7 +202,7 @@ impl Generator {
     }
 }
 
-/// The keys that a command opened although it does not name them.
+/// Returns the keys that a command opened without declaring them.
 fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>) -> Vec<String> {
     let named = key_positions(&command.spec, &args).unwrap_or_default();
     let only_reads = named.iter().all(|key| key.flags.contains(KeyFlags::RO));
@@ -220,14 +222,14 @@ fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>
     opened.map(|(key, opening)| format!("{opening:?} {}", key.escape_ascii())).collect()
 }
 
-/// Runs a request as part of a transaction, so that nothing runs on another thread. Checks its reply
-/// and the keys that it opens. Returns whether it opened any.
+/// Runs a request in transaction mode, so that it stays on this thread, and checks its reply and
+/// the keys that it opens. Returns whether it opened any key.
 fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> bool {
     client.during(words, |cx, args| {
         cx.mode = Mode::Transaction;
         cx.turn.access.record_opened_keys();
         let mut bytes = Vec::new();
-        // Most generated requests are refused, some after they have opened keys.
+        // Ignore the result. Most generated requests fail, but some open keys before they do.
         let _ = cx.run(args, &mut Reply::new(&mut bytes, Protocol::Two));
         cx.queue().flush();
         let opened = cx.turn.access.take_opened_keys();
@@ -248,7 +250,8 @@ fn commands_open_only_keys_that_they_name() {
         let commands =
             registry::all().filter(|command| !command.key_specs.is_empty() && !command.subscribes);
         for command in commands {
-            // Other commands do not change the requests of this one.
+            // Seed each command separately, so that its requests do not depend on which other
+            // commands exist.
             let random = Rng::with_seed(xxh3_64(command.full_name.as_bytes()));
             let mut generator = Generator { random, words: Vec::new(), count: None };
             let mut has_opened = false;

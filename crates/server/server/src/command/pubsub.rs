@@ -1,5 +1,5 @@
-//! Channels: `SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUNSUBSCRIBE PUBLISH
-//! SPUBLISH PUBSUB`.
+//! The Pub/Sub commands: `SUBSCRIBE`, `UNSUBSCRIBE`, `PSUBSCRIBE`, `PUNSUBSCRIBE`, `SSUBSCRIBE`,
+//! `SUNSUBSCRIBE`, `PUBLISH`, `SPUBLISH` and `PUBSUB`. There are three kinds of subscription:
 //!
 //! ```text
 //!  channels         a message reaches the subscribers of all nodes
@@ -27,7 +27,7 @@ use crate::run::ServerContext;
 use crate::run::unit::Effect;
 use crate::server::Server;
 
-/// Length of a channel that patterns are quickly compared with, in bytes.
+/// Maximum length in bytes of a channel name for which pattern matching is assumed to be fast.
 const SHORT_CHANNEL: usize = 256;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -163,8 +163,8 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
 ];
 
-/// Why a connection that receives messages may not run a command. With RESP2, a client could not
-/// distinguish its reply from a message.
+/// Returns an error if a subscriber or monitor may not run this command. RESP2 subscribers are
+/// restricted because they could not distinguish a reply from a message.
 #[cold]
 pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
     let is_monitor = session.is_monitor();
@@ -248,14 +248,15 @@ fn sunsubscribe(
     Ok(())
 }
 
-/// Begins subscriptions, and confirms each.
+/// Subscribes to each name in `args`, and writes a confirmation for each.
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     kind: Kind,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    // The connection counts new subscriptions only after its turn.
+    // Reserve the memory now, because the connection only accounts for new subscriptions after its
+    // current turn.
     if !cx
         .turn
         .unit
@@ -271,7 +272,8 @@ fn begin(
     Ok(())
 }
 
-/// Ends the named subscriptions, or all of this kind, and confirms each.
+/// Unsubscribes from each name in `args`, or from everything of this kind if there are none, and
+/// writes a confirmation for each.
 fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
     let subscriptions = cx.session.subscriptions();
     let names: Vec<Arc<[u8]>> = match args.len() {
@@ -287,7 +289,7 @@ fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut R
     }
 }
 
-/// Notifies a client that a subscription has begun or ended, and how many it has now.
+/// Writes a subscribe or unsubscribe confirmation with the client's current subscription count.
 pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, count: usize) {
     reply.push(3);
     reply.bulk(word.as_bytes());
@@ -319,19 +321,21 @@ fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     })
 }
 
-/// The message of a `PUBLISH`.
+/// Builds the publication for a `PUBLISH` request.
 fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matching) -> Publication {
     let words = (&args[1], &args[2]);
     let mut message = server.notifier.registry().address(Kind::Channel, words, matching);
-    // Another node sends its messages to each node itself.
+    // Do not relay a message from another node to the cluster, because that node sends it to every
+    // node itself.
     if server.data.is_sharded() && sender != Sender::Node || server.primary.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     message
 }
 
-/// Called before comparisons that are too long for a worker. Moves a script or a transaction to another
-/// thread. Returns the check of the client to call between them.
+/// Prepares for pattern matching that is too slow for a worker, by moving a script or transaction
+/// to another thread. Returns a function that checks between comparisons whether to continue for
+/// this client.
 fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {

@@ -1,4 +1,7 @@
-//! All commands, gathered from their families, and the way from a name to a command.
+//! The registry of all commands, and the lookup from a name to its command.
+//!
+//! The command tables of all families are merged at compile time into one array, along with an
+//! open-addressing hash table over their names:
 //!
 //! ```text
 //!  whole::COMMANDS ─┐
@@ -9,8 +12,9 @@
 //!  SLOTS: [head, length, place][head, length, place][ empty ]…   filled by the compiler, open addressing
 //! ```
 //!
-//! Every request looks its command up here: no allocation and no lock. Only what follows the
-//! sixteenth byte of a name is compared byte by byte.
+//! Every request looks up its command here, so the lookup neither allocates nor locks. The first 16
+//! bytes of a name are compared as a single integer, and only longer names need a byte-by-byte
+//! comparison.
 
 use std::ops::Deref;
 use std::sync::LazyLock;
@@ -33,7 +37,8 @@ use super::{cluster, pubsub, renamed, search, transactions};
 use crate::command::wait;
 use crate::run::{Entry, Handler, Resolver, ServerHandler};
 
-/// The commands that need more than keys. In lists of commands, they follow those of the data types.
+/// The command families that need access to the session or the server. They are listed after the
+/// data type commands.
 const FAMILIES: &[Family<ServerHandler>] = &[
     family("generic", "connection", wait::COMMANDS),
     family("transactions", "transaction", transactions::COMMANDS),
@@ -68,13 +73,14 @@ const FAMILIES: &[Family<ServerHandler>] = &[
     family("cluster", "", cluster::COMMANDS),
 ];
 
-/// How many commands and subcommands there are.
+/// Total number of commands and subcommands.
 pub const COUNT: usize = count(DATA_FAMILIES).0 + count(FAMILIES).0;
 
-/// How many commands there are, without their subcommands.
+/// Number of top-level commands, excluding subcommands.
 pub const COMMAND_COUNT: usize = count(DATA_FAMILIES).1 + count(FAMILIES).1;
 
-/// A command or subcommand with its number and all its categories.
+/// A command or subcommand in the registry, with its assigned ID and complete set of ACL
+/// categories.
 #[derive(Clone, Copy, Debug)]
 pub struct Registered {
     pub spec: Spec,
@@ -101,14 +107,14 @@ const ROWS: [Registered; COUNT] = {
     all
 };
 
-/// Each command, followed by its subcommands. The place of a command is its number.
+/// Every command, each followed by its subcommands. A command's ID is its index in this array.
 static ALL: [Registered; COUNT] = ROWS;
 
 fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     Err(CommandError::WrongArguments(cx.spec.full_name))
 }
 
-/// The number of commands: with their subcommands, and without.
+/// Returns the number of commands in `families`, first including and then excluding subcommands.
 const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
     let mut all = 0;
     let mut commands = 0;
@@ -123,7 +129,8 @@ const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
     (all, commands)
 }
 
-/// Fills the rows from `number` on. Returns the functions of these rows.
+/// Fills `all` with the commands of `families`, starting at index `number`. Returns their handlers
+/// at the same indexes.
 const fn gather<H: Copy>(
     all: &mut [Registered; COUNT],
     mut number: usize,
@@ -149,7 +156,8 @@ const fn gather<H: Copy>(
     functions
 }
 
-/// The specification with its number, and with what follows from its family and its flags.
+/// Completes a command's specification with its ID and the properties implied by its family and
+/// flags.
 const fn complete<H: Copy>(command: &Definition<H>, family: &Family<H>, number: usize) -> Spec {
     assert!(number < CommandId::LIMIT, "there are too many commands");
     let own = match command.own_categories {
@@ -166,7 +174,7 @@ const fn complete<H: Copy>(command: &Definition<H>, family: &Family<H>, number: 
     spec
 }
 
-/// The categories that follow from flags, for a command with the categories `own`.
+/// Returns the ACL categories implied by `flags` for a command whose explicit categories are `own`.
 const fn implied(flags: Flags, own: Categories) -> Categories {
     let speed = if flags.contains(Flags::FAST) { Categories::FAST } else { Categories::SLOW };
     // As in Redis, `+@read` does not permit scripts, even if they only read.
@@ -184,14 +192,14 @@ const fn if_any(flags: Flags, flag: Flags, then: Categories) -> Categories {
     if flags.contains(flag) { then } else { Categories::NONE }
 }
 
-/// The specifications of all commands.
+/// Returns the specifications of all commands.
 pub fn specs() -> CommandList {
     static SPECS: LazyLock<Vec<&'static Spec>> =
         LazyLock::new(|| ALL.iter().map(|command| &command.spec).collect());
     CommandList::new(&SPECS)
 }
 
-/// All commands, each followed by its subcommands.
+/// Iterates over all commands, each followed by its subcommands.
 pub fn all() -> std::slice::Iter<'static, Registered> {
     ALL.iter()
 }
@@ -218,7 +226,7 @@ pub(crate) fn get(id: CommandId) -> &'static Registered {
     &ALL[id.index()]
 }
 
-/// All commands, without the subcommands.
+/// Iterates over the top-level commands, skipping subcommands.
 pub fn commands() -> impl Iterator<Item = &'static Registered> {
     all().filter(|command| !command.is_subcommand())
 }
@@ -238,7 +246,7 @@ impl Registered {
         self.subcommand_count > 0
     }
 
-    /// The specification, and the function that runs the command.
+    /// Returns the command's specification and handler.
     pub(crate) fn entry(&'static self) -> Entry {
         (&self.spec, self.handler)
     }
@@ -249,13 +257,13 @@ impl Registered {
     }
 }
 
-/// The command of that name, in any case.
+/// Looks up a command by name, ignoring case and honoring `rename-command`.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static Registered> {
     renamed::meaning(name).unwrap_or_else(|| find_original(name))
 }
 
-/// The command of that name, whatever `rename-command` says.
+/// Looks up a command by its original name, ignoring `rename-command`.
 #[inline]
 pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
     let head = head_of(name);
@@ -275,12 +283,13 @@ pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
     }
 }
 
-/// The subcommand of that name, in any case.
+/// Looks up a subcommand of `command` by name, ignoring case.
 pub fn find_subcommand(command: &Registered, name: &[u8]) -> Option<&'static Registered> {
     command.subcommands().iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The command for a name as access lists and `COMMAND INFO` write it: `get`, `config|get`.
+/// Looks up a command by its full name as used in ACL rules and `COMMAND INFO`, such as `get` or
+/// `config|get`.
 pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
     match name.iter().position(|byte| *byte == b'|') {
         None => find(name),
@@ -288,8 +297,8 @@ pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
     }
 }
 
-/// The command of the request `arguments`: the subcommand, if the command has some and one is
-/// named. `None` if either name is unknown.
+/// Resolves a request to its command, or to its subcommand if it names one. Returns `None` if
+/// either name is unknown.
 pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Registered> {
     let command = (arguments.count() > 0).then(|| find(arguments.argument(0))).flatten()?;
     with_subcommand(command, arguments)
@@ -305,23 +314,24 @@ fn with_subcommand<A: Arguments + ?Sized>(
     find_subcommand(command, arguments.argument(1))
 }
 
-/// As [`resolve`], for `EXEC`. A file or a source may have queued a renamed command by its old name.
+/// Resolves the queued commands for `EXEC`. Unlike [`resolve`], it also accepts the original name
+/// of a renamed command, which a file or replication source may have used.
 pub(super) const QUEUED_RESOLVER: Resolver = |args| {
     let name = args.get(0)?;
     with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Registered::entry)
 };
 
-/// As [`resolve`], for scripts.
+/// Resolves the commands that scripts call, using [`resolve`].
 pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Registered::entry);
 
-/// Bytes of a name that are compared at once.
+/// Number of leading bytes of a command name that are compared as a single integer.
 const HEAD: usize = 16;
 
-/// A power of two, so that at most a quarter of the slots is taken.
+/// Size of the lookup table: a power of two that keeps the load factor at or below 25%.
 const SLOT_COUNT: usize = (4 * COMMAND_COUNT).next_power_of_two();
 
-/// The beginning of a name, its length, and the place of the command. A free slot has a length of
-/// 0.
+/// A lookup table entry, holding a name's leading bytes, its length, and the command's index. An
+/// empty slot has length 0.
 #[derive(Clone, Copy)]
 struct Slot {
     head: u128,
@@ -359,7 +369,8 @@ const fn slot_of(head: u128) -> usize {
     (folded.wrapping_mul(MIX) >> (u64::BITS - SLOT_COUNT.trailing_zeros())) as usize
 }
 
-/// The first bytes of a name in lower case, as a number. Names are short, so a loop is faster than a copy.
+/// Packs the lowercased leading bytes of a name into an integer. Names are short, so a loop is
+/// faster than a copy.
 #[inline]
 const fn head_of(name: &[u8]) -> u128 {
     let mut head = 0;
@@ -416,7 +427,8 @@ mod tests {
     #[test]
     fn no_command_is_absent() {
         assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
-        // A rule that denies it would have no effect.
+        // An ACL rule that denies a command would have no effect if that command were also listed
+        // as absent.
         assert!(
             all().all(|it| !aryavarth_acl::spec::absent::is_named_by(
                 it.full_name.as_bytes(),

@@ -1,17 +1,20 @@
-//! Commands that `rename-command` renames or removes. As in Redis, permissions keep the original names.
+//! Implements `rename-command`, which renames or disables commands. As in Redis, ACL rules keep
+//! using the original names.
 
 use std::sync::OnceLock;
 
 use super::registry::find;
 use crate::command::Registered;
 
-/// The new names, and the old ones without a command. They hold for the whole process.
+/// The process-wide name overrides. A new name maps to its command, and a removed name maps to
+/// `None`.
 static RENAMED: OnceLock<Vec<(String, Option<&'static Registered>)>> = OnceLock::new();
 
-/// Renames commands. An empty name removes a command. Commands that only Redis has are ignored.
+/// Renames commands according to `(old, new)` pairs, where an empty new name disables the command.
+/// Commands that this server does not implement are ignored.
 ///
 /// # Errors
-/// If a new name is taken.
+/// Fails if a new name is already in use.
 pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
     if pairs.is_empty() {
         return Ok(());
@@ -32,12 +35,13 @@ pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
         }
         renamed.push((new.clone(), Some(command)));
     }
-    // The program calls this once.
+    // This cannot fail, because commands are only renamed once, at startup.
     let _ = RENAMED.set(renamed);
     Ok(())
 }
 
-/// What a name means after the changes. `None` if they do not concern it.
+/// Looks up `name` among the renamed commands. Returns `Some(None)` if the name was removed, and
+/// `None` if renaming does not affect it.
 #[inline]
 pub(super) fn meaning(name: &[u8]) -> Option<Option<&'static Registered>> {
     let renamed = RENAMED.get()?;

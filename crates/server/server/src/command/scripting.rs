@@ -1,4 +1,5 @@
-//! Lua scripts: `EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT`. [`crate::run::script`] runs them.
+//! The Lua scripting commands: `EVAL`, `EVALSHA`, `EVAL_RO`, `EVALSHA_RO` and `SCRIPT`. Scripts are
+//! executed by [`crate::run::script`].
 
 pub(super) mod functions;
 
@@ -141,7 +142,7 @@ const SUBCOMMANDS: &[Command] = &[
 const SHA_DIGITS: usize = 40;
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
 
-/// The number of keys of a script.
+/// Parses and validates a script's `numkeys` argument.
 fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
     check_count(parse_integer(&args[2])?, args)
 }
@@ -170,7 +171,7 @@ fn eval_sha(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    // As in Redis, this error comes before that of the number of keys.
+    // As in Redis, a malformed digest is reported before an invalid key count.
     if args[1].len() != SHA_DIGITS {
         return Err(NO_SCRIPT);
     }

@@ -1,5 +1,6 @@
-//! `MULTI EXEC DISCARD WATCH UNWATCH`: several commands as one step, and one batch on disk.
-//! [`crate::run::transaction`] runs them.
+//! The transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+//! [`crate::run::transaction`] executes the queued commands atomically and writes them to disk as
+//! one batch.
 
 use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};

@@ -1,4 +1,4 @@
-//! `WAIT` and `WAITAOF`: wait until writes are on other nodes, or synced.
+//! `WAIT` and `WAITAOF`, which block until earlier writes are replicated or synced to disk.
 //!
 //! ```text
 //!  single server  committed ─▶ REPLCONF GETACK ─▶ wait for replicas, also for one that connects later
@@ -6,8 +6,8 @@
 //!  replicated     the same; replicas that follow by PSYNC count as followers
 //! ```
 //!
-//! In a cluster, an acknowledged write is on a majority already. `WAIT` is for clients that need
-//! more.
+//! In a cluster, an acknowledged write has already reached a quorum, so `WAIT` is only needed by
+//! clients that require more copies than that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// `WAIT` on a single server.
+/// Implements `WAIT` on a standalone server.
 fn wait_for_replicas(
     cx: &mut ServerContext<'_, '_>,
     replicas: i64,
@@ -105,14 +105,16 @@ fn wait_for_replicas(
     Ok(())
 }
 
-/// Number of replicas that have acknowledged all writes so far; 0 while a write is uncommitted.
+/// Returns the number of replicas that have acknowledged all writes so far, or 0 if any write is
+/// still uncommitted.
 fn current_replicas(cx: &mut ServerContext<'_, '_>) -> usize {
     let feed = &cx.server().primary.feed;
     if feed.is_on() && cx.data().is_quiet() { feed.count_having(feed.changed_until()) } else { 0 }
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: replies whether all earlier writes are synced here, and
-/// how many followers have synced them. If `numlocal` is 1, it syncs the log.
+/// `WAITAOF numlocal numreplicas timeout`: replies with whether all earlier writes are synced
+/// locally, and with the number of followers that have synced them. A `numlocal` of 1 triggers a
+/// sync of the log.
 fn wait_aof(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -147,8 +149,8 @@ fn wait_aof(
     })
 }
 
-/// `WAITAOF` in a cluster: a majority has synced the committed writes. This also syncs them on this
-/// node.
+/// Implements `WAITAOF` in a cluster. Committed writes are already synced on a quorum, and this
+/// also syncs them on the local node.
 fn wait_for_disks(
     cx: &mut ServerContext<'_, '_>,
     cluster: &Clustered,
@@ -156,8 +158,8 @@ fn wait_for_disks(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if cx.mode == Mode::Transaction {
-        // Writes are committed once a majority has synced them. Whether this node belongs to the
-        // majority is only known after a sync, for which a transaction cannot wait.
+        // Report the local copy as not synced. Only a sync could confirm that this node is part of
+        // the quorum that synced the writes, and a transaction cannot wait for one.
         answer(reply, false, Mark::now(cluster).reached(cluster) as i64);
         return Ok(());
     }
@@ -173,7 +175,7 @@ fn wait_for_disks(
     Ok(())
 }
 
-/// Blocks the connection until a task has written the reply.
+/// Blocks the client until the `reply` future has produced its reply.
 fn answer_later(
     cx: &mut ServerContext<'_, '_>,
     cluster: &Clustered,
@@ -187,7 +189,7 @@ fn answer_later(
     jobs.reply_from_task(&cluster.runtime, worker, cx.session, reply);
 }
 
-/// Whether everything is synced, as far as is known without waiting.
+/// Returns whether all writes are known to be synced, without waiting.
 fn is_synced(cx: &mut ServerContext<'_, '_>) -> bool {
     let is_quiet = cx.data().is_quiet();
     let server = cx.server();

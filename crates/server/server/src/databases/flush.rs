@@ -1,4 +1,4 @@
-//! Removes all keys of some databases, and notifies clients and replicas of that.
+//! Flushes databases, and notifies clients and replicas.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use aryavarth_topology::Database;
 
 use crate::server::Server;
 
-/// Removes all keys of these databases. Not for workers.
+/// Removes all keys from `databases`. This blocks, so it must not be called on a worker thread.
 pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
     let commands = match databases {
         [only] => vec![cmd("SELECT").number(only.0.into()), cmd("FLUSHDB")],
@@ -25,14 +25,16 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
         let feed = &server.primary.feed;
         feed.described_as(&commands, remove)?;
         if feed.is_stored() {
-            // Replicas have got `DEL` for each key. This only frees their expired ones, so it may fail.
+            // Replicas have already received a `DEL` for every live key. This command only frees
+            // their expired keys, so a failure is harmless.
             let _ = feed.add_change(&server.data, &commands);
         }
         Ok(())
     })
 }
 
-/// As [`remove`], but fails unless this node leads these shards all the time.
+/// Flushes `databases` like [`remove`], but fails unless this node leads `shards` for the whole
+/// operation.
 pub(crate) fn remove_of_shards(
     data: &Data,
     notifier: &Notifier,

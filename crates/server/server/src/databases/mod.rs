@@ -1,4 +1,5 @@
-//! Changes of whole databases. Clients and replicas are notified of each in one step.
+//! Operations on entire databases. Clients and replicas are notified of each operation as a single
+//! change.
 
 pub(crate) mod flush;
 pub(crate) mod swap;

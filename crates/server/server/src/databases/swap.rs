@@ -1,7 +1,9 @@
-//! `SWAPDB`. On a replicated server, one batch moves the keys of two databases.
+//! Implements `SWAPDB`.
 //!
-//! A single server only exchanges two names. Log entries name keyspaces by their numbers, so nodes
-//! cannot do that. Of a large collection, only the root and its owner are written.
+//! A standalone server simply exchanges the names of two keyspaces. The nodes of a replicated
+//! server cannot do that, because log entries refer to keyspaces by number, so the keys of both
+//! databases are moved in a single batch instead. For a large collection, only its root and owner
+//! records are rewritten.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use aryavarth_write_path::{Commands, Note, QueueId, State};
 use crate::psync::primary::state::Primary;
 use crate::server::Server;
 
-/// Keys of one step of the scan.
+/// Number of keys read in each step of the scan.
 const STEP: usize = 1024;
 
 const TOO_LARGE: CommandError = CommandError::text(
@@ -28,10 +30,10 @@ const TOO_LARGE: CommandError = CommandError::text(
      was changed",
 );
 
-/// Exchanges the keys of two databases. Not for workers.
+/// Exchanges the keys of two databases. This blocks, so it must not be called on a worker thread.
 pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
     let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
-    // Clients that cache keys forget them.
+    // Run the swap as a flush, so that client-side caches are invalidated.
     server.data.exclusively(|| {
         server.replica.ledger.prepare_unlogged_change(&server.data)?;
         server.checkpoints.note_unlogged_change();
@@ -42,12 +44,12 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
     })
 }
 
-/// Exchanges the keys of two databases in one batch. Replicas get `description`. The caller must have locked
-/// all keys.
+/// Exchanges the keys of two databases in one batch, and sends replicas `description` instead of
+/// the individual writes. The caller must have locked all keys.
 ///
 /// # Errors
-/// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
-/// written then.
+/// Fails without writing anything if the databases are too large, a record is corrupt, or this node
+/// is not the leader.
 fn swap_keys(
     data: &Data,
     primary: &Primary,
@@ -84,11 +86,11 @@ fn swap_keys(
     })
 }
 
-/// Exchanges the keyspaces of two databases of a single server, and describes that. The caller must have
-/// locked all keys.
+/// Exchanges the keyspaces of two databases on a standalone server, and records `description` for
+/// replicas and the change stream. The caller must have locked all keys.
 ///
 /// # Errors
-/// If the manifest or the change stream cannot be written.
+/// Fails if the manifest or the change stream cannot be written.
 fn swap_keyspaces(
     data: &Data,
     primary: &Primary,
@@ -98,7 +100,8 @@ fn swap_keyspaces(
     primary.feed.described_as(std::slice::from_ref(description), || {
         let Some(stream) = data.change_stream() else {
             if data.may_have_change_stream() {
-                // Removes the head, so that a later run with `changes-keep` reports the gap.
+                // Remove the change stream's head, so that a later run with `changes-keep` enabled
+                // reports a gap.
                 let proposed = data.lock_queue(QueueId::FIRST).propose_head(Vec::new());
                 data.await_commit(proposed)?;
             }
@@ -116,7 +119,8 @@ fn swap_keyspaces(
     })
 }
 
-/// The notes by which one command stands for all effects of a batch.
+/// Builds the batch annotations that let the single command `description` represent all writes in
+/// `batch`.
 fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
     let keyspace = KeyspaceNumber::DEFAULT;
     let commands = Commands::of(description);
@@ -124,7 +128,8 @@ fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
     [Note::Described { keyspace, commands, operations: 0 }].into_iter().chain(covered).collect()
 }
 
-/// Adds a copy of each key to `batch`. Returns the keys.
+/// Adds writes to `batch` that copy every key in `from` to the keyspace `to`, and returns those
+/// keys.
 fn copy_all(
     from: &Keyspace,
     to: KeyspaceNumber,

@@ -1,4 +1,4 @@
-//! The first stage: whether a client may send a request now.
+//! Admission, the first dispatch stage, which decides whether a client's request may run now.
 
 use std::time::Duration;
 
@@ -20,17 +20,19 @@ use super::wait::Wait;
 use crate::command::{Registered, pubsub};
 use crate::run::Turn;
 
-/// Maximum time for which a request waits for compaction. Clients have timeouts.
+/// Maximum time that a request is delayed by compaction backpressure, kept short because clients
+/// have timeouts.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(1);
-/// How often it tries again meanwhile.
+/// Interval between retries of a request that is waiting for compaction.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
-/// Maximum time for which a large write waits for files in memory to shrink.
+/// Maximum time that a large write waits for memory-backed files to shrink.
 const MAX_ROOM_WAIT: Duration = Duration::from_secs(5);
-/// How often such a write checks whether there is room.
+/// Interval at which a waiting large write checks whether enough memory has been freed.
 const ROOM_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 impl Turn<'_> {
-    /// The order of the checks decides which error a client gets.
+    /// Checks whether the request may run now. The order of the checks determines which error the
+    /// client receives.
     #[inline(always)]
     pub(super) fn admit(
         &mut self,
@@ -53,7 +55,8 @@ impl Turn<'_> {
         {
             return Err(MASTER_DOWN.into());
         }
-        // A replacement serves reads, but nothing that saves or copies the incomplete databases.
+        // Reads are served during a dataset replacement, but commands that could save or copy the
+        // incomplete databases are not.
         if server.loading.is_active()
             && (server.loading.refuses_clients() || spec.flags.contains(Flags::ADMIN))
             && !runs_while_loading(spec)
@@ -61,7 +64,8 @@ impl Turn<'_> {
         {
             return Err(LOADING.into());
         }
-        // Before the check of writes, which would refuse them until this node learns that a restore has ended.
+        // This must precede the write check, which would otherwise keep rejecting writes until this
+        // node learns that a restore has finished.
         self.choose_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.sender())?;
@@ -80,7 +84,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Applies `maxmemory`, and the limits of the machine.
+    /// Delays or rejects the request if it would exceed `maxmemory` or the machine's resource
+    /// limits.
     #[inline(always)]
     pub(super) fn admit_to_memory(
         &self,
@@ -101,7 +106,8 @@ impl Turn<'_> {
             return Ok(());
         }
         let is_refusable = any_command(session, (spec, args), |it| self.is_refusable(it));
-        // A script without flags waits for eviction too, but its commands are refused one by one.
+        // A script without flags also waits for eviction, but its commands are rejected
+        // individually rather than up front.
         let may_store =
             is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_script());
         if !may_store {
@@ -115,8 +121,9 @@ impl Turn<'_> {
         }
     }
 
-    /// Whether Redis refuses a command above `maxmemory`, also when it is queued: it has the flag
-    /// `denyoom`, or it runs a program whose flags allow writes and do not include `allow-oom`.
+    /// Returns whether Redis would reject this command above `maxmemory`, even when queuing it.
+    /// That applies to `denyoom` commands, and to scripts and functions whose flags allow writes
+    /// but lack `allow-oom`.
     #[cold]
     fn is_refusable(&self, (spec, args): (&Spec, Args<'_>)) -> bool {
         let flags = match spec.special {
@@ -132,8 +139,8 @@ impl Turn<'_> {
         flags.is_some_and(|flags| !flags.runs_above_limit())
     }
 
-    /// Postpones a request that may store something. The stream of `REPLICAOF` is never slowed: a
-    /// primary disconnects a replica that lags.
+    /// Applies compaction backpressure by delaying a request that may store data. The `REPLICAOF`
+    /// stream is exempt because a primary disconnects a lagging replica.
     #[cold]
     fn wait_for_compaction(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
         let stores = |spec: &Spec| {
@@ -154,7 +161,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Postpones a large write until files in memory have shrunk enough for its copies.
+    /// Delays a large write until memory-backed files have shrunk enough to make room for its
+    /// copies.
     #[cold]
     fn wait_for_room(&self, bytes: usize) -> Result<(), Halt> {
         let data = &self.server.data;
@@ -194,15 +202,16 @@ impl Turn<'_> {
     }
 }
 
-/// Whether clients may send a command while a snapshot is loaded. Operators can still manage a cluster.
+/// Returns whether a command is allowed while a snapshot is loading. This includes cluster
+/// management commands.
 #[cold]
 fn runs_while_loading(spec: &Registered) -> bool {
     let is_about_keys = spec.is_about_all_keys || spec.may_write();
     spec.flags.contains(Flags::LOADING) || spec.has(Properties::MANAGES_CLUSTER) && !is_about_keys
 }
 
-/// Whether the request of a client, or one of the commands that its `EXEC` runs, satisfies
-/// `is_wanted`. Requests from files and sources are never limited.
+/// Returns whether `is_wanted` holds for the request or, for `EXEC`, for any queued command. Always
+/// returns `false` for files and replication sources, which are never limited.
 #[cold]
 fn any_command(
     session: &Session,
@@ -216,7 +225,8 @@ fn any_command(
     }
 }
 
-/// Whether a command may add entries to the index. Redis allows some such commands above `maxmemory`.
+/// Returns whether a command may add entries to the index. This includes some commands that Redis
+/// allows above `maxmemory`.
 #[cold]
 fn adds_records(spec: &Registered) -> bool {
     spec.flags.contains(Flags::DENYOOM) || spec.has(Properties::ADDS_RECORDS)

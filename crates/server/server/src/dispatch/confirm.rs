@@ -1,5 +1,5 @@
-//! Checks after the evaluation of a command whether this node still leads the shard of its keys.
-//! Only then may the reply be sent.
+//! Verifies, after a command has run, that this node still leads the shard of its keys. Only then
+//! may the reply be sent.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
@@ -17,7 +17,7 @@ use super::wait::Wait;
 use crate::jobs::Job;
 use crate::server::Server;
 
-/// Whether the reply of a command may be sent.
+/// The result of the leadership check, which decides whether a command's reply may be sent.
 pub(crate) enum Confirmed {
     Yes,
     /// Retry the command after a wait.
@@ -26,7 +26,8 @@ pub(crate) enum Confirmed {
 }
 
 impl RoutedRequest<'_, '_> {
-    /// Whether the reply of a command that has run may be sent, once the batch `depends` is committed.
+    /// Decides whether the reply to an executed command may be sent once the batch `depends` has
+    /// committed.
     #[inline]
     pub(super) fn confirm_run(
         &mut self,
@@ -35,9 +36,10 @@ impl RoutedRequest<'_, '_> {
         after: Option<&Deferred<Job>>,
     ) -> Confirmed {
         match depends {
-            // It cannot be undone. The subscription ends if another node leads now.
+            // A subscription cannot be rolled back here. It is cancelled later if another node has
+            // become the leader.
             None if self.spec.subscribes => Confirmed::Yes,
-            // The job has the transaction, and confirms the leadership itself.
+            // The transaction has moved to a background job, which checks the leadership itself.
             _ if self.spec.special == Special::Exec && matches!(after, Some(Deferred::Job(_))) => {
                 Confirmed::Yes
             }
@@ -46,17 +48,17 @@ impl RoutedRequest<'_, '_> {
         }
     }
 
-    /// Whether the reply of a command that has written nothing may be sent.
+    /// Decides whether the reply to a command that wrote nothing may be sent.
     fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
         let NeededLeadership::Of(leading @ Leading { shard, .. }) = needed else {
             return Confirmed::Yes;
         };
-        // A change of the session cannot be repeated.
+        // `EXEC` and `WATCH` modify the session, so they cannot be retried.
         let once = matches!(self.spec.special, Special::Exec | Special::Watch);
         if !leads(self.server.cluster.as_deref(), leading) {
             return if once { Confirmed::No } else { again(self.server, self.session) };
         }
-        // A command that only reads has asked before.
+        // A read-only command has already confirmed the leadership with a quorum before running.
         let asks = self.spec.needs_lock()
             && !self.spec.flags.contains(Flags::READONLY)
             && self.server.config.hot().reads() == Reads::ReadIndex;
@@ -69,8 +71,8 @@ impl RoutedRequest<'_, '_> {
         }
     }
 
-    /// Whether the reply may contain the uncommitted effects that the command saw. Those of an
-    /// earlier term may be outdated: another leader may have written since.
+    /// Decides whether a reply based on uncommitted writes may be sent. Writes from an earlier term
+    /// may be stale, because another leader may have written since.
     fn confirm_uncommitted(&mut self, needed: NeededLeadership, queue_id: QueueId) -> Confirmed {
         match needed {
             NeededLeadership::Of(leading)
@@ -86,8 +88,9 @@ impl RoutedRequest<'_, '_> {
     }
 }
 
-/// Wraps a job that only reads, so that its reply is sent only if this node still leads at its end.
-/// A job that writes checks that before it proposes: a commit stands, whichever node leads later.
+/// Wraps a read-only job so that its reply is sent only if this node is still the leader when it
+/// finishes. Jobs that write check before proposing instead, because a commit stays valid after a
+/// failover.
 pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
     let NeededLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {
@@ -96,8 +99,8 @@ pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
     })
 }
 
-/// Whether this node still leads a shard: in the same term, with a valid lease, and without a split
-/// since.
+/// Returns whether this node still leads the shard in the same term, with a valid lease and no
+/// intervening split.
 fn leads(cluster: Option<&Clustered>, leading: Leading) -> bool {
     cluster.is_some_and(|cluster| {
         let lease = cluster.shards.of(leading.shard).lease();
@@ -106,8 +109,8 @@ fn leads(cluster: Option<&Clustered>, leading: Leading) -> bool {
     })
 }
 
-/// Whether a command can no longer wait for its keys here: another node leads their shard now, or
-/// has led it meanwhile; or the shard was split.
+/// Returns whether a blocked command can no longer wait on this node, because its shard has since
+/// had another leader or has been split.
 pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadership) -> bool {
     let (NeededLeadership::Of(leading), Some(cluster)) = (needed, cluster) else {
         return false;
@@ -116,7 +119,7 @@ pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadershi
         || cluster.shards.slots().splits() != leading.splits
 }
 
-/// As `retry_soon`, for a command that was evaluated and has changed nothing.
+/// Schedules a prompt retry, through `retry_soon`, of a command that ran without changing anything.
 fn again(server: &Server, session: &mut Session) -> Confirmed {
     match retry_soon(server, session) {
         Route::Later(wait) => Confirmed::Later(wait),

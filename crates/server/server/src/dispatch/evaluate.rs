@@ -1,29 +1,34 @@
-//! What happens to a request, and in which order. [`Turn::pass_stages`] is this list as code.
+//! The stages that every request passes through, implemented in this order by
+//! [`Turn::pass_stages`].
 //!
-//! A worker serves its ready connections in a *round*, each in one [`Turn`]. It parses a request, looks
-//! up the command, and checks the number of arguments. Then:
+//! In each *round*, a worker serves all its ready connections, giving each one a [`Turn`]. After
+//! parsing a request, looking up its command and checking the number of arguments, it runs five
+//! stages:
 //!
-//! 1. [**Admit**](super::admit): may this client send it now? Checks `CLIENT PAUSE`, the login, the
-//!    permissions, and whether the server is loading or read-only.
-//! 2. [**Route**](super::route): does this node answer? If not, the client gets `MOVED`, or the request
-//!    is forwarded. The node that answers completes the admission: it applies `maxmemory`, and after
-//!    `MULTI` it only queues the command.
-//! 3. [**Lock**](super::lock): may it use its keys now? Another thread fetches them if they are not in
-//!    memory. A write locks the queue of its shard, and waits if that is full or a job has its keys. The
-//!    queue stays locked for the next requests of the turn.
-//! 4. [**Run**](super::execute): the command, transaction or script runs as one [unit](crate::run::unit),
-//!    and adds its writes to the open batch of the queue. It is undone if it meets a limit of this server,
-//!    or [needs](aryavarth_keyspace::error::Needs) to run again. Long work is undone, and becomes a *job* for
-//!    another thread. After an error that Redis also has, the earlier writes of the unit stay.
-//!    In a cluster, a read then [confirms](super::confirm) that this node still leads.
-//! 5. [**Reply**](super::reply): the unit commits: it can no longer be undone, and clients that block on
-//!    its keys are served. At the end of its round, the worker proposes the batch to the log. The reply and
-//!    the messages go out once the batch is durable. A job starts here: it locks, runs and commits.
+//! 1. [**Admit**](super::admit) decides whether the client may run the request now. It checks
+//!    `CLIENT PAUSE`, authentication, permissions, and whether the server is loading or read-only.
+//! 2. [**Route**](super::route) decides whether this node serves the request. If not, the client
+//!    receives `MOVED` or the request is forwarded. The serving node then completes admission by
+//!    enforcing `maxmemory`. Inside `MULTI`, it only queues the command.
+//! 3. [**Lock**](super::lock) makes the keys available. Keys that are not in memory are fetched by
+//!    another thread. A write locks its shard's queue, and waits if the queue is full or a job has
+//!    locked its keys. The queue stays locked for the following requests of the same turn.
+//! 4. [**Run**](super::execute) executes the command, transaction or script as one
+//!    [unit](crate::run::unit), adding its writes to the queue's open batch. The unit is rolled
+//!    back if it hits a limit specific to this server or [needs](aryavarth_keyspace::error::Needs)
+//!    to be retried. Long-running work is also rolled back, and becomes a *job* for another thread.
+//!    After an error that Redis would also return, the unit's earlier writes are kept. In a
+//!    cluster, a read then [confirms](super::confirm) that this node is still the leader.
+//! 5. [**Reply**](super::reply) commits the unit, so that it can no longer be rolled back, and
+//!    serves the clients blocked on its keys. The worker proposes the batch to the log at the end
+//!    of its round, and sends the reply and any published messages once the batch is durable. Jobs
+//!    also start in this stage, and then lock, run and commit on their own thread.
 //!
-//! Each of the first four stages may refuse the request, or make it [wait](Wait). Both leave no effect.
-//! After a wait it passes all stages again, so no decision is outdated.
+//! Any of the first four stages can reject the request or make it [wait](Wait), in both cases
+//! without side effects. After a wait, the request starts again from the first stage, so it never
+//! relies on a stale decision.
 //!
-//! A new feature joins one stage, and does not change this file.
+//! A new feature should extend one of the stages rather than change this file.
 
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
@@ -52,14 +57,16 @@ impl Turn<'_> {
         };
         self.access.leave_replica();
         match flow {
-            // It will be evaluated again, and counts once.
+            // The request will be retried, so restore the session's state to make it count only
+            // once.
             Flow::Retry(_) => session.repeat_request(request, self.read_at),
             Flow::Next | Flow::Blocked(_) => session.end_request(),
         }
         flow
     }
 
-    /// The stages are inlined, so that they cost no calls and no copies.
+    /// Runs a request through all dispatch stages, which are inlined to avoid call and copy
+    /// overhead.
     #[inline(always)]
     fn pass_stages(
         &mut self,
@@ -70,7 +77,7 @@ impl Turn<'_> {
     ) -> Result<Flow, Halt> {
         self.admit(session, spec, args)?;
         let leadership = self.route(session, output, spec, args)?;
-        // Only the memory of the node that answers matters.
+        // Check memory after routing, because only the limits of the serving node matter.
         self.admit_to_memory(session, spec, args)?;
         if session.is_in_transaction() && !spec.runs_in_multi {
             self.admit_to_transaction(session, output, spec, args)?;
@@ -85,19 +92,19 @@ impl Turn<'_> {
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// With the next request.
+    /// Continue immediately with the next request.
     Next,
-    /// With the same request, after a wait.
+    /// Retry the same request after the wait.
     Retry(Wait),
-    /// With the next request, after a wait.
+    /// Continue with the next request after the wait.
     Blocked(Wait),
 }
 
 /// Why a request does not reach the next stage.
 pub(super) enum Halt {
-    /// It waits, or the stage has answered or forwarded it.
+    /// The request must wait, or the stage has already answered or forwarded it.
     Flow(Flow),
-    /// In a box, so that the result of a stage stays small.
+    /// The request was rejected. The error is boxed to keep each stage's result small.
     Refused(Box<CommandError>),
 }
 

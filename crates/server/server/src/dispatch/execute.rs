@@ -1,4 +1,5 @@
-//! The fourth stage: runs a request as a [unit](crate::run::unit), and decides whether its result stands.
+//! The fourth stage of dispatch: runs a request as a [unit](crate::run::unit), then decides whether
+//! to keep the result or to discard it and retry.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_base::clock;
@@ -21,19 +22,20 @@ use crate::command::Registered;
 use crate::jobs::{Class, Job};
 use crate::run::{Handler, ServerContext, Turn, corruption, timing, transaction};
 
-/// A request that has run on its worker for the last time.
+/// The result of a request's final run on its worker, which is passed on to the reply stage.
 pub(super) struct Ran {
     pub place: Place,
-    /// Where its reply begins in the output.
+    /// Offset in the connection's output at which the reply begins.
     pub start: usize,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
     pub after: Option<Deferred<Job>>,
     pub outcome: Outcome,
     pub kind: Option<Kind>,
-    /// For a transaction, the class of its job.
+    /// The job class to use if the request is a transaction, or `None` for any other request.
     pub class: Option<Class>,
-    /// Bytes of the commands of a transaction.
+    /// Total size in bytes of the transaction's queued commands, or 0 if the request is not a
+    /// transaction.
     pub queued_bytes: usize,
 }
 
@@ -72,7 +74,8 @@ impl Turn<'_> {
         data.memory().hand_over(&reply);
         let depends = context.call.depends;
         let after = match context.after {
-            // A transaction of an operator may itself wait for a replacement.
+            // An administrative transaction must not pin the key view, because it may itself wait
+            // for a dataset replacement to finish.
             Some(Deferred::Job(job)) if !matches!(class, Some(Class::Administration)) => {
                 Some(Deferred::Job(self.pin_view(session, spec, job)))
             }
@@ -83,7 +86,8 @@ impl Turn<'_> {
             self.discard_run(session, output, start);
             return Err(provide(needs, session).into());
         }
-        // No step of a replacement has run while a writer held its queue.
+        // Only readers need to recheck their key view, because a dataset replacement cannot advance
+        // while a writer holds its queue lock.
         if !place.is_writer
             && !matches!(after, Some(Deferred::Task))
             && self.has_outdated_view(session, spec)
@@ -154,7 +158,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Whether the request has met a corrupt record, and is woken after its repair.
+    /// Starts a repair if the request failed on a corrupt record that can be repaired. Returns
+    /// `true` if the request will be retried after the repair.
     #[cold]
     fn awaits_repair(
         &self,
@@ -173,7 +178,8 @@ impl Turn<'_> {
         false
     }
 
-    /// Drops the reply and the effects of a request that runs again. Its writes are undone already.
+    /// Discards the reply and side effects of a request that will be retried. Its writes have
+    /// already been rolled back.
     #[cold]
     fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
         output.truncate(start);
@@ -192,12 +198,13 @@ impl Turn<'_> {
     }
 }
 
-/// Prepares the next run of a request. Returns what it waits for.
+/// Prepares the session for retrying a request, and returns what the retry must wait for.
 #[cold]
 fn provide(needs: Needs, session: &mut Session) -> Wait {
     match needs {
         Needs::Records => return Wait::Disk,
-        // A request without further attempts leaves its worker, if it can.
+        // Once its non-blocking attempts are used up, the request moves from the worker to another
+        // thread if possible.
         Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
         Needs::RecordsLock => session.waiting_mut().require_records_lock(),
         Needs::NextTurn => {}

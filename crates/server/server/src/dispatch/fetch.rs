@@ -1,4 +1,8 @@
-//! Keeps a worker from waiting for the disk.
+//! Prevents workers from blocking on disk reads.
+//!
+//! A worker serves many connections, so one slow read would delay all of them. Instead, it attempts
+//! the request using only records that are in memory. On a cache miss, the attempt is rolled back
+//! and retried after another thread has fetched the records.
 //!
 //! ```text
 //!  request ─▶ its keys are in memory? ─ yes ─▶ attempt ─ no miss ─▶ reply
@@ -6,8 +10,8 @@
 //!     └───────── another thread fetches the records ◀┘
 //! ```
 //!
-//! This applies while the store is larger than its memory, and for a while after a read has waited.
-//! A request that keeps missing moves to a thread for long work, if it can.
+//! This mechanism is active while the store is larger than its memory, and for a while after a read
+//! has blocked. A request that keeps missing moves to a thread for long-running work if possible.
 
 use aryavarth::{Misses, Reader};
 use aryavarth_acl::spec::{Spec, Special};
@@ -18,13 +22,14 @@ use aryavarth_resp::Args;
 use crate::command::{Registered, registry};
 use crate::run::{Handler, transaction};
 
-/// Maximum number of keys that are looked up ahead for one request. Each may cost a system call.
+/// Maximum number of keys to prefetch for one request. Each lookup may cost a system call.
 const MAX_REQUESTED: usize = 1024;
 
-/// Notes the misses of the keys that a request names. Returns whether there are any.
+/// Records a cache miss for each of the request's keys that is not in memory, and returns whether
+/// there were any.
 ///
-/// One fetch then reads all of them at the same time. A write may need this even if it does not read
-/// its key, because the store compares the key with that of the old record.
+/// A single fetch then reads all the missing records concurrently. Even a write that does not read
+/// its key may need a fetch, because the store compares the key with the one in the old record.
 #[cold]
 pub(super) fn lacks_keys(
     access: &mut DataAccess<'_>,
@@ -57,7 +62,8 @@ fn request_keys(reader: &Reader<'_>, spec: &Spec, args: Args<'_>, left: &mut usi
     }
 }
 
-/// Whether a request can be taken back after a miss, and has not missed too often.
+/// Returns whether a request can be rolled back after a cache miss and has not yet reached its
+/// limit of fetches.
 #[cold]
 pub(super) fn may_attempt(session: &Session, spec: &'static Registered) -> bool {
     let is_repeatable = match spec.special {
@@ -67,12 +73,14 @@ pub(super) fn may_attempt(session: &Session, spec: &'static Registered) -> bool 
     is_repeatable && !session.waiting().has_fetched_enough()
 }
 
-/// Whether a command has no effect but its reply and its writes.
+/// Returns whether a command is safe to retry because it has no side effects other than its reply
+/// and its writes.
 fn is_repeatable_command(spec: &'static Registered) -> bool {
     matches!(spec.entry().1, Handler::Data(_))
 }
 
-/// Notes the misses of the next requests of a pipeline, so that the same fetch has them.
+/// Records the cache misses of the next requests in a pipeline, so that their records are read by
+/// the same fetch.
 #[cold]
 pub(crate) fn request_next<'a>(reader: &Reader<'_>, next: impl Iterator<Item = Args<'a>>) {
     let mut left = MAX_REQUESTED;

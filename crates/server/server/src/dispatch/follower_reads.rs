@@ -1,4 +1,5 @@
-//! Reads from the replica on this node if another node leads the shard, after `READONLY`.
+//! Serves reads from the local replica when another node leads the shard and the client has sent
+//! `READONLY`.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
@@ -11,21 +12,24 @@ use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_soon};
 use super::wait::Wait;
 
 impl RoutedRequest<'_, '_> {
-    /// Whether a replica that does not lead may answer.
+    /// Returns whether a follower may answer this request.
     pub(super) fn may_follow(&self) -> bool {
         self.session.reads() != ReadFrom::Leader
-            // The cursor is valid only on its node, and the next call may reach another one.
+            // A `SCAN` cursor is valid only on the node that issued it, and the next call may reach
+            // a different node.
             && (self.session.reads() != ReadFrom::Local || self.spec.special != Special::Scan)
             && !self.session.is_in_transaction()
-            // The replica may lack a write from before the `WATCH`.
+            // The local replica may be missing a write that was committed before the `WATCH`.
             && !self.session.watched().is_remote()
             && !self.spec.waits_for_keys()
             && self.spec.flags.contains(Flags::READONLY)
-            // Only the leader knows whether the link to a followed Redis is up.
+            // When replicating from Redis, only the leader knows whether the replication link is
+            // up.
             && (!self.server.replica.refuses_writes() || self.server.config.hot().serves_stale_data())
     }
 
-    /// Answers from the replica on this node if it is fresh enough, or after it has caught up.
+    /// Routes the read to the local replica, first waiting for the replica to catch up if it is too
+    /// stale.
     pub(super) fn admit_at_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
@@ -35,7 +39,8 @@ impl RoutedRequest<'_, '_> {
             _ => self.server.config.current().replica_max_staleness.0,
         };
         let local = cluster.shards.of(shard);
-        // During a replacement of all data, the view is correct only for a replica that has caught up since it began.
+        // While the dataset is being replaced, the key view is correct only if the replica has
+        // caught up since that view took effect.
         let view_age = self.server.loading.views.age();
         let age = local.age();
         let is_fresh = age.is_some_and(|age| age <= most.min(view_age));
@@ -58,7 +63,7 @@ impl RoutedRequest<'_, '_> {
         let work = async move {
             match catching_up.await {
                 true => confirmation.give(),
-                // A delay before the next attempt.
+                // The replica failed to catch up, so back off before the next attempt.
                 false => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
@@ -66,9 +71,9 @@ impl RoutedRequest<'_, '_> {
         Route::Later(Wait::Job)
     }
 
-    /// Stops the replica from applying entries until the command has read all its records.
-    /// Otherwise it could see some of them before an entry and some after it. If that is impossible,
-    /// as during a snapshot, the leader answers.
+    /// Prevents the replica from applying log entries until the command has read all its records,
+    /// so that the command sees a consistent state. If the lock cannot be taken, for example during
+    /// a snapshot, the leader answers instead.
     pub(super) fn lock_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);

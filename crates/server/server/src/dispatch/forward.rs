@@ -29,13 +29,14 @@ use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
 use crate::run::timing::kind_of;
 use crate::scripting::Scripting;
 
-/// How a command reaches several shards.
+/// Describes how a command is distributed across several shards.
 pub(crate) enum Fanout {
     Keys(Vec<Part>),
     AllShards(KeyspaceCommand),
 }
 
-/// Follows the command's tips for clients of a cluster. `None` if the command cannot be split.
+/// Returns how to combine the per-shard replies, based on the command's Redis Cluster tips, or
+/// `None` if the command cannot be split.
 fn joining(spec: &Registered) -> Option<Joining> {
     match spec.tips {
         ["request_policy:multi_shard"] => Some(Joining::List),
@@ -44,7 +45,7 @@ fn joining(spec: &Registered) -> Option<Joining> {
     }
 }
 
-/// Splits a command by shard; `None` if it cannot be split.
+/// Groups a command's keys by shard. Returns `None` if the command cannot be split.
 pub(crate) fn parts(spec: &'static Registered, args: Args<'_>, slots: &Slots) -> Option<Vec<Part>> {
     joining(spec)?;
     let mut parts: Vec<Part> = Vec::new();
@@ -74,7 +75,8 @@ impl RoutedRequest<'_, '_> {
         if self.spec.special == Special::HimportSet
             && let Some(fieldset) = self.args.get(3).and_then(|name| self.session.fieldset(name))
         {
-            // Only this node knows what the client has prepared.
+            // Send the fieldset along with the command, because only this node knows the fieldsets
+            // that the client has prepared.
             forwarded = forwarded.after([fieldset.request().iter().collect::<Words>().packed()]);
         }
         if self.spec.waits_for_keys() {
@@ -98,7 +100,8 @@ impl RoutedRequest<'_, '_> {
                 self.turn.unwatch(self.session);
                 self.reply_later(forward_watched(server, shard, forwarded, ticket))
             }
-            // The leader ends a long read once this node no longer waits for it.
+            // Abandon the read if the client disconnects. The leader cancels a long read once this
+            // node stops waiting for it.
             _ if kind == Some(Kind::Read) => {
                 self.reply_unless_left(forward(server, shard, forwarded))
             }
@@ -106,8 +109,8 @@ impl RoutedRequest<'_, '_> {
         }
     }
 
-    /// Forwards a command that may wait until one of its keys is written, or until its client
-    /// leaves.
+    /// Forwards a blocking command, which may wait until one of its keys is written or its client
+    /// disconnects.
     fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> Flow {
         self.reply_unless_left(forward_waiting(Arc::clone(self.server), shard, forwarded));
         Flow::Blocked(Wait::Leader)
@@ -130,7 +133,7 @@ impl RoutedRequest<'_, '_> {
         let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
         self.session.begin_forwarding(awaited);
         match command {
-            // It must not end half done.
+            // A flush must run to completion on all shards even if the client disconnects.
             KeyspaceCommand::Flush => self.reply_later(answer),
             _ => self.reply_unless_left(answer),
         }
@@ -156,7 +159,8 @@ impl RoutedRequest<'_, '_> {
         self.reply_later(gather(server, forwarded, joining, protocol))
     }
 
-    /// A request with the user, the protocol and the database of this client.
+    /// Wraps `request` for forwarding, together with this client's user, protocol version and
+    /// selected database.
     fn of_client(&self, request: &Words) -> ForwardedRequests {
         let harm = if self.spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice };
         let user = self.session.user();
@@ -183,8 +187,8 @@ impl RoutedRequest<'_, '_> {
     }
 }
 
-/// The request as another node can run it. Each node knows only its own scripts, so `EVALSHA`
-/// becomes `EVAL`.
+/// Rewrites a request so that another node can run it. `EVALSHA` becomes `EVAL`, because each node
+/// has its own script cache.
 fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
     let name = match args.get(0) {
         Some(name) if name.eq_ignore_ascii_case(b"evalsha") => "EVAL",

@@ -1,4 +1,5 @@
-//! Decides whether a command about all keys covers the whole cluster, or the shards of this node.
+//! Decides whether a keyspace-wide command, such as `KEYS`, covers the whole cluster or only this
+//! node's shards.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_keyspace::error::CommandError;
@@ -15,7 +16,8 @@ const AMBIGUOUS: CommandError = CommandError::text(
 );
 
 impl RoutedRequest<'_, '_> {
-    /// The route of a command without keys. `None` if this node answers it alone.
+    /// Returns the route of a command that has no key arguments, or `None` if this node answers it
+    /// alone.
     pub(super) fn route_to_all_shards(&self) -> Option<Route> {
         let command = match self.spec.special {
             Special::DbSize => KeyspaceCommand::Count,
@@ -31,10 +33,12 @@ impl RoutedRequest<'_, '_> {
         if !self.forwards() {
             return None;
         }
-        // A scan ends as it has begun, also on another connection of a pool.
+        // The cursor determines whether a scan is local or cluster-wide, so a scan keeps its scope
+        // even if it continues on another pooled connection.
         let cursor = self.args.get(1).filter(|_| command == KeyspaceCommand::Scan);
         let flags = self.session.client().flags();
-        // Repeated at each node, these have the same result as once.
+        // These commands give an equivalent result whether the client sends them once or to every
+        // node.
         let is_repeatable = matches!(command, KeyspaceCommand::Flush | KeyspaceCommand::Random);
         match cursor.and_then(is_cursor_of_cluster) {
             Some(true) => {}

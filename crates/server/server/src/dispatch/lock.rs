@@ -1,4 +1,5 @@
-//! The third stage: whether a request may use its keys now. A write leaves it with its queue locked.
+//! The third stage of dispatch: checks whether a request may access its keys now. A write that
+//! passes this stage holds the lock on its write queue.
 
 use std::time::Duration;
 
@@ -23,17 +24,19 @@ use crate::run::{Turn, transaction};
 use crate::scripting::running::{Kind, busy};
 use crate::search::backpressure;
 
-/// Delay while an empty queue pauses for seconds because its followers are slow. No batch ends that.
+/// Retry interval while an empty write queue is paused because its followers are slow. Such a pause
+/// can last for seconds, and no batch completion signals its end.
 const PAUSED_QUEUE_DELAY: Duration = Duration::from_millis(50);
 
-/// Where and how a request runs.
+/// Describes how a request will run: its write queue, the leadership it relies on, and which writes
+/// it can see.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub needed: NeededLeadership,
     pub queue_id: QueueId,
-    /// Whether it has locked its queue in order to write.
+    /// Whether the request has locked its queue in order to write.
     pub is_writer: bool,
-    /// Whether its reads must not wait for the disk.
+    /// Whether the request runs as a non-blocking attempt, whose reads must not wait for the disk.
     pub is_attempt: bool,
     pub visibility: Visibility,
 }
@@ -54,7 +57,8 @@ impl Turn<'_> {
         }
         let queue_id = self.queue_of(needed, session, spec, args);
         let is_writer = spec.needs_lock();
-        // A forwarded request may follow a write of the same client that is not committed here yet.
+        // Forwarded requests must see uncommitted data too, because an earlier write from the same
+        // client may not have committed here yet.
         let sees_uncommitted = is_writer || output.is_held() || session.sender() != Sender::Client;
         if (sees_uncommitted || may_read_collection(spec))
             && self.server.data.has_long_proposal(queue_id)
@@ -70,10 +74,12 @@ impl Turn<'_> {
         Ok(Place { needed, queue_id, is_writer, is_attempt, visibility })
     }
 
-    /// Postpones a request that would block its worker on the queue.
+    /// Postpones a request if the queue is busy proposing a large batch, because waiting for its
+    /// lock would block the worker.
     #[cold]
     fn avoid_long_proposal(&self, queue_id: QueueId) -> Result<(), Halt> {
-        // Read first, so that the end of the proposal is not missed.
+        // Read the change counter before checking again, so that the end of the proposal cannot be
+        // missed.
         let changes = self.server.data.lock_changes();
         match self.server.data.has_long_proposal(queue_id) {
             true => Err(Wait::Lock { changes }.into()),
@@ -112,18 +118,21 @@ impl Turn<'_> {
         for queue_id in queue_ids {
             self.lock_queue(queue_id, session, spec, args)?;
         }
-        // A pause that began meanwhile lets no further write through.
+        // Check again for a client pause, which may have begun while this request waited for the
+        // queue lock.
         if let Some(until) = self.paused(session, spec) {
             return Err(Wait::Pause(until).into());
         }
-        // Neither does `REPLICAOF`: the data may stay, with its offset.
+        // Reject the write if `REPLICAOF` has run since admission. The server may keep its dataset,
+        // which must still match its replication offset.
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.sender())?;
         }
         Ok(())
     }
 
-    /// Locks a queue, and checks that it takes the write now. A wait ends the turn, which unlocks it.
+    /// Locks a queue and checks that it can accept the write now. If the request must wait, the
+    /// turn ends, which releases the lock.
     #[inline(always)]
     fn lock_queue(
         &mut self,
@@ -162,7 +171,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// The queue of a request's keys, or the first queue if it has none.
+    /// Returns the write queue that owns the request's keys, or the first queue if the request has
+    /// no keys.
     #[inline]
     fn queue_of(
         &self,
@@ -188,13 +198,14 @@ impl Turn<'_> {
         queue_id
     }
 
-    /// The queue of a transaction's keys, or else of the watched keys.
+    /// Returns the write queue that owns the transaction's keys, falling back to the queue of the
+    /// watched keys.
     fn queue_of_transaction(&self, session: &Session) -> QueueId {
         let data = &*self.server.data;
         let watched = || session.watched().iter().next().map(|(_, key, _)| key);
         let queue_id = data.queue_by(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
-            // A transaction that is refused may have keys in several queues.
+            // A transaction that will be rejected may have keys in several queues.
             session.transaction().is_none_or(|transaction| transaction.has_errors())
                 || session.queued_keys().iter().all(|key| data.queue_of(key) == queue_id),
             "all keys of a transaction are in one queue"
@@ -203,7 +214,8 @@ impl Turn<'_> {
     }
 }
 
-/// A read of a large collection locks its queue, too.
+/// Returns whether the command might read a collection. Reading a large collection locks the queue,
+/// just as a write does.
 #[inline(always)]
 fn may_read_collection(spec: &Registered) -> bool {
     !spec.categories.contains(Categories::STRING) && !spec.key_specs.is_empty()

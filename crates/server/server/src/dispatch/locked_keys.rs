@@ -9,7 +9,7 @@ use aryavarth_write_path::Locks;
 use crate::command::Registered;
 use crate::run::transaction::is_long;
 
-/// Whether a request has to wait for one of the locks that are held.
+/// Returns whether a request must wait for one of the currently held write locks.
 #[cold]
 pub(super) fn is_locked_out(
     locks: &mut Locks,
@@ -17,8 +17,8 @@ pub(super) fn is_locked_out(
     spec: &'static Registered,
     args: Args<'_>,
 ) -> bool {
-    // Long requests take a lock themselves on another thread, and so does `FLUSHALL`. They
-    // wait here only for a lock of all keys.
+    // Long-running requests and `FLUSHALL` acquire their own locks on another thread, so here they
+    // wait only for a lock that covers all keys.
     let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
     let Some(transaction) = transaction else {
         let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };

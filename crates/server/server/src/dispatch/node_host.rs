@@ -1,4 +1,4 @@
-//! The server as its node sees it.
+//! Implements `Host`, the interface through which the cluster node calls back into the server.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

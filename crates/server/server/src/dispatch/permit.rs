@@ -1,4 +1,5 @@
-//! Checks whether a request may run: pause, login, permissions. Answers refused requests.
+//! Checks client pauses, authentication and permissions before a request runs, and replies to
+//! rejected requests.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::command::{Registered, registry};
 use crate::run::{Turn, denial, transaction};
 
 impl Turn<'_> {
-    /// The time until which `CLIENT PAUSE` delays a command.
+    /// Returns the time until which `CLIENT PAUSE` delays this command, or `None` if it may run
+    /// now.
     #[inline(always)]
     pub(super) fn paused(&self, session: &Session, spec: &Registered) -> Option<Duration> {
         let until = self.server.clients.pause().until(|| session.may_write(spec))?;
@@ -28,7 +30,7 @@ impl Turn<'_> {
         (!is_exempt).then_some(until)
     }
 
-    /// Whether the client may run the command.
+    /// Checks that the client is authenticated and has permission to run the command.
     #[inline(always)]
     pub(super) fn permit(
         &self,
@@ -88,8 +90,9 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// The time until which a login is delayed, as earlier ones from the same address have failed.
-    /// `None` if it is no login, or if it runs now. A login in a transaction waits before it is queued.
+    /// Throttles a login after failed attempts from the same address. Returns the time at which it
+    /// may proceed, or `None` if the request is not a login or may run now. Inside a transaction,
+    /// the delay applies before the login is queued.
     pub(super) fn delay_login(
         &self,
         session: &mut Session,
@@ -100,7 +103,8 @@ impl Turn<'_> {
         session.delay_login(&self.server.acl, user, password, self.began)
     }
 
-    /// Checks the commands that the client has queued, before its transaction is forwarded.
+    /// Checks that all queued commands are permitted and forwardable before a transaction is
+    /// forwarded.
     pub(super) fn permit_queued(&self, session: &mut Session) -> CommandResult {
         session.check_queued(|session, spec, args| {
             check_forwardable(spec)?;
@@ -108,7 +112,8 @@ impl Turn<'_> {
         })
     }
 
-    /// An empty request has no reply. In the stream of a source, it precedes each command or transaction.
+    /// Handles an empty request, which gets no reply. When the server replays a replication stream,
+    /// an empty request marks the start of each command or transaction.
     pub(super) fn pass_empty(&self, session: &Session) -> Flow {
         if session.sender() == Sender::Server {
             self.server.replica.ledger.begin_unit();
@@ -116,8 +121,8 @@ impl Turn<'_> {
         Flow::Next
     }
 
-    /// Answers an unknown or invalid request. Disconnects a browser without an answer: a web page
-    /// must not be able to run commands that are in the body of its request.
+    /// Replies with an error to an unknown or invalid request. A client that sends HTTP is
+    /// disconnected without a reply, so that a web page cannot smuggle commands in a request body.
     pub(super) fn reject_unknown(
         &mut self,
         session: &mut Session,
@@ -141,7 +146,8 @@ impl Turn<'_> {
         if spec.is_none() {
             self.stats.unknown();
         }
-        // A load that skips this command keeps the other writes of its transaction.
+        // When loading with `skip-unreadable`, skipping this command must not abort the other
+        // writes in its transaction.
         let is_skipped = session.sender() == Sender::Server
             && self.server.config.current().skip_unreadable == Switch::Yes;
         let unharmed = if is_skipped { session.end_transaction() } else { None };
@@ -152,8 +158,8 @@ impl Turn<'_> {
         Flow::Next
     }
 
-    /// Answers a request that another node has to serve. An `EXEC` ends its transaction. The reply
-    /// is the redirection or error that clients of Redis Cluster expect.
+    /// Rejects a request that another node must serve, with the redirection or error that Redis
+    /// Cluster clients expect. Rejecting `EXEC` discards the transaction.
     pub(super) fn reject_misplaced(
         &mut self,
         session: &mut Session,
@@ -169,8 +175,8 @@ impl Turn<'_> {
         self.reject(session, output, None, error);
     }
 
-    /// Answers a request that is not run. The current transaction can then no longer be executed;
-    /// an `EXEC` ends it.
+    /// Replies with an error without running the request. Any open transaction is marked as failed,
+    /// or discarded if the rejected request is `EXEC`.
     pub(super) fn reject(
         &mut self,
         session: &mut Session,
@@ -188,7 +194,8 @@ impl Turn<'_> {
         let error = aborted.as_ref().unwrap_or(error);
         let is_multi = spec.is_some_and(|spec| spec.special == Special::Multi);
         if is_multi && session.sender() != Sender::Client {
-            // The whole transaction was forwarded. Its commands follow, and must not run alone.
+            // The transaction was forwarded as a whole, so its commands follow the rejected
+            // `MULTI`. Open a transaction anyway to keep them from running individually.
             session.begin_transaction();
         }
         session.fail_transaction();

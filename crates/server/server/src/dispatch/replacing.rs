@@ -1,8 +1,11 @@
-//! Serves reads while new data takes the place of the old, after the commit of a [replacement](crate::replacement).
+//! Serves reads while the new dataset is swapped in, after a [replacement](crate::replacement) has
+//! committed.
 //!
-//! A read that names its keys finds them through the current [`KeyView`], and does not wait. Other requests cannot be
-//! answered from keys that are spread over two keyspaces, or need the lock that the replacement holds: scans, counts,
-//! searches, scripts and transactions. They wait until the replacement has ended. Writes wait only briefly.
+//! During the swap, the keys are spread over two keyspaces. A read that names its keys finds them
+//! through the current [`KeyView`] and does not wait. Scans, counts, searches, scripts and
+//! transactions wait until the replacement has finished, because they need either a complete
+//! keyspace or the lock that the replacement holds. Writes wait only briefly before they are
+//! rejected.
 
 use std::time::Duration;
 
@@ -19,10 +22,12 @@ use crate::jobs::Job;
 use crate::replacement::PROPAGATION_DELAY;
 use crate::run::Turn;
 
-/// Maximum time for which a request waits. A replacement does not end while the disk of a node is full, for example.
+/// Maximum time that a request waits for a dataset replacement, which can stall indefinitely, for
+/// example while a node's disk is full.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// Maximum time for which a write waits. It covers the time that a node needs to learn that the replacement has ended. A longer
-/// wait would delay the reads behind the write on a multiplexed connection.
+/// Maximum time that a write waits for a dataset replacement. This is long enough for a node to
+/// learn that the replacement has finished. A longer wait would delay the reads queued after the
+/// write on a multiplexed connection.
 const MAX_WRITE_WAIT: Duration = Duration::from_millis(250);
 /// How often a waiting request is evaluated again.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -31,18 +36,18 @@ const STILL_REPLACING: CommandError = CommandError::retry(
     "TRYAGAIN The data is still being replaced; until then, only reads of named keys are answered",
 );
 
-/// What a request needs of the data.
+/// The portion of the dataset that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dependency {
     None,
     NamedKeys,
-    /// The complete databases, or the new functions and indexes.
+    /// The request needs complete databases, or the new dataset's functions and indexes.
     Everything,
 }
 
 fn dependency(session: &Session, spec: &Registered) -> Dependency {
     let uses_catalog = spec.categories.intersects(Categories::SEARCH)
-        // `SCRIPT KILL` must be able to end a script for which the replacement waits.
+        // `SCRIPT KILL` must be able to stop a script that is holding up the replacement.
         || spec.categories.intersects(Categories::SCRIPTING) && !spec.flags.contains(Flags::ALLOW_BUSY);
     if session.sender().is_trusted() || spec.flags.contains(Flags::ADMIN) {
         Dependency::None
@@ -60,7 +65,8 @@ fn dependency(session: &Session, spec: &Registered) -> Dependency {
 }
 
 impl Turn<'_> {
-    /// Chooses the view of a request, or postpones the request if the current view cannot answer it.
+    /// Selects the key view through which a request reads, or postpones the request if the current
+    /// view cannot serve it.
     #[inline(always)]
     pub(super) fn choose_view(&mut self, session: &Session, spec: &Registered) -> Result<(), Halt> {
         self.access.use_view(KeyView::Database);

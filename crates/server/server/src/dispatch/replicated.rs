@@ -1,4 +1,4 @@
-//! Decides where the command of a client runs on a replicated server.
+//! Decides which node of a replicated server runs a client's command.
 //!
 //! ```text
 //!  PING AUTH HELLO SELECT INFO ROLE CLUSTER …  ─▶ on this node, also without a leader
@@ -8,8 +8,8 @@
 //! After `READONLY`, reads and administrative commands stay on this node.
 //!
 //! # Invariant
-//! - A connection is served by one leader in one term. It is closed when that term ends, as its
-//!   watched keys, subscriptions and cached values would be wrong at the next leader.
+//! - A connection is served by one leader in one term. It is closed when that term ends, because
+//!   its watched keys, subscriptions and cached values would be invalid under the next leader.
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Properties, RunsOn, Special};
@@ -33,7 +33,8 @@ use crate::proxy::replicated::{Replicated, SHARD};
 use crate::scripting::Scripting;
 use crate::server::Server;
 
-/// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
+/// How long a command waits for a leader. The timeout is longer than in a sharded cluster, where
+/// clients retry automatically.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 const NO_LEADER: CommandError =
@@ -44,16 +45,16 @@ const SHUTDOWN_IN_TUNNEL: CommandError = CommandError::text(
     "ERR This connection is passed on to the leader: send SHUTDOWN on a new connection",
 );
 
-/// What a command needs.
+/// The state that a command needs, which determines the node on which it can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
-    /// Only the node of its connection.
+    /// The command needs only the node that the client is connected to.
     Node,
-    /// The same, for an operator of the cluster.
+    /// A `CLUSTER` administration command, which runs on the node that the client is connected to.
     Operation,
-    /// The state of the leader: channels, scripts, clients, settings.
+    /// The command needs state kept by the leader, such as channels, scripts, clients or settings.
     Leader,
-    /// The keys.
+    /// The command reads or writes keys.
     Data,
 }
 
@@ -72,14 +73,15 @@ fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
         RunsOn::LeaderOfKeys => Need::Data,
         RunsOn::Leader => Need::Leader,
         RunsOn::Node => Need::Node,
-        // A follower runs the scripts of clients that read from it.
+        // A follower also runs scripts for clients that read from it, so these commands stay local
+        // while a script is running here.
         RunsOn::NodeWithScript if scripting.running.oldest().is_some() => Need::Node,
         _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
         _ => Need::Leader,
     }
 }
 
-/// A node of a replicated server, as the router of one command.
+/// Routes a single command on a node of a replicated server.
 pub(super) struct Router<'s> {
     pub server: &'s Server,
     pub cluster: &'s Clustered,
@@ -87,7 +89,7 @@ pub(super) struct Router<'s> {
 }
 
 impl<'s> Router<'s> {
-    /// `None` unless the server is replicated.
+    /// Returns a router for `server`, or `None` if the server is not replicated.
     #[inline]
     pub fn of(server: &'s Server) -> Option<Router<'s>> {
         let replicated = server.replicated.as_ref()?;
@@ -95,7 +97,7 @@ impl<'s> Router<'s> {
         Some(Router { server, cluster, replicated })
     }
 
-    /// Where a command runs. All keys count as keys of one slot.
+    /// Determines where a command runs. All keys are treated as belonging to the same slot.
     pub fn locate(&self, session: &mut Session, spec: &Registered, args: Args<'_>) -> KeyLocation {
         let leadership = &self.replicated.leadership;
         if session.tied_term().is_some_and(|term| !leadership.continues(term)) {
@@ -138,7 +140,8 @@ impl<'s> Router<'s> {
             Need::Operation => session.operate_cluster(),
             _ => session.greet(|| leadership.term()),
         }
-        // The leader may have users that this node lacks: newer ones, or those of its own file.
+        // Retry a failed login on the leader, which may know users that this node lacks because
+        // they are newer or come from its own ACL file.
         if matches!(spec.special, Special::Auth | Special::Hello)
             && let Some(leader) = leadership.other_leader()
             && is_wrong_login(&self.server.acl, spec, args)
@@ -148,7 +151,8 @@ impl<'s> Router<'s> {
         KeyLocation::Nowhere
     }
 
-    /// Fails unless one shard has all keys. The node is about to stop if the cluster is sharded.
+    /// Checks that a single shard holds all keys. If the cluster turns out to be sharded, this node
+    /// is about to shut down.
     fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
         if session.has_used_leader() && self.cluster.shards.slots().splits() == 0 {
             return Ok(());
@@ -160,7 +164,7 @@ impl<'s> Router<'s> {
         }
     }
 
-    /// Passes the connection on to the leader, from the current request on.
+    /// Tunnels the connection to the leader, starting with the current request.
     pub fn pass_on(&self, session: &mut Session, leader: NodeId) -> Route {
         if !session.can_be_handed_over() {
             return close(session);
@@ -177,8 +181,8 @@ impl<'s> Router<'s> {
     }
 }
 
-/// The route of a command that has found no leader so far. In the end, its connection is closed, so
-/// that the client looks for another node.
+/// Routes a command for which no leader has been found yet. After a timeout, the command is
+/// rejected and the connection is closed, so that the client tries another node.
 pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
     let now = clock::monotonic();
     let waited = session.waiting().time_without_leader(now);
@@ -190,8 +194,8 @@ pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
     Route::Refused(NO_LEADER)
 }
 
-/// Closes a connection without running its request. Clients of Sentinel then look for the new leader;
-/// some of them repeat an error for ever.
+/// Closes a connection without running its request, which makes Sentinel clients look for the new
+/// leader. Some of them would retry forever if they got an error reply instead.
 fn close(session: &mut Session) -> Route {
     session.close();
     Route::Later(Wait::Until(clock::monotonic()))

@@ -1,5 +1,5 @@
-//! The last stage: commits the unit, holds its reply until the log has its batch, and starts what the
-//! connection waits for.
+//! The last stage of dispatch: commits the request's effects, holds its reply until its batch is in
+//! the log, and starts any deferred work.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
@@ -20,9 +20,10 @@ use crate::command::server::debug;
 use crate::jobs::{Class, Purpose};
 use crate::run::Turn;
 
-/// The class of a command's job.
+/// Returns the job class of a command, which selects the thread pool that runs it.
 fn class_of(spec: &Registered) -> Class {
-    // Monitoring must show the load that fills the other pools.
+    // `INFO` uses the administration pool so that monitoring keeps working when the other pools are
+    // saturated.
     if spec.flags.contains(Flags::ADMIN) || spec.special == Special::Info {
         Class::Administration
     } else if spec.is_script() {
@@ -84,7 +85,8 @@ impl Turn<'_> {
         self.continue_after(session, output, spec, args, ran)
     }
 
-    /// Holds the reply from `start` on until the batch on which it depends has completed.
+    /// Holds back the reply that begins at offset `start` until the batch it depends on has
+    /// completed.
     fn hold_reply(&self, output: &mut Output, start: usize, depends: Option<BatchId>) {
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
@@ -96,7 +98,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Starts what a request has left for later.
+    /// Starts the work that a request has deferred, such as a background job or a blocking wait for
+    /// keys.
     #[inline(always)]
     fn continue_after(
         &mut self,
@@ -109,7 +112,7 @@ impl Turn<'_> {
         match after {
             None => Flow::Next,
             Some(Deferred::Until(moment)) => Flow::Blocked(Wait::Until(moment)),
-            // The client got an error.
+            // The client has already received an error reply, so it must not block.
             Some(Deferred::Keys(_)) if outcome == Outcome::Failed => Flow::Next,
             Some(Deferred::Keys(awaited)) => {
                 let until =
@@ -129,7 +132,8 @@ impl Turn<'_> {
                 let job = (job, args.bytes() + queued_bytes);
                 let client = (self.worker, &*session);
                 let job = server.jobs.prepare(&server.data, client, purpose, job, unfinished);
-                // Its messages must not overtake the earlier writes and messages of the client.
+                // Messages published by the job must not overtake the client's earlier writes and
+                // messages.
                 if may_publish(spec) && output.has_unreleased() {
                     self.postponed_job = Some(Box::new(job));
                 } else {

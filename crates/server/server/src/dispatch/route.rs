@@ -1,4 +1,5 @@
-//! The second stage: where a command runs. On this node, on another one, or on none for now.
+//! The second stage of dispatch: decides whether a command runs on this node, goes to another node,
+//! or must wait.
 //!
 //! ```text
 //!  keys ─▶ one slot? ─▶ its shard ─▶ led here? ── yes ──▶ evaluated; then: still led here?
@@ -6,8 +7,9 @@
 //!         CROSSSLOT                     └ unknown ─────▶ waits a little; then CLUSTERDOWN
 //! ```
 //!
-//! Only a valid leader may answer a command that has written nothing. So its lease is checked
-//! before and, in `confirm`, after the evaluation. Writes are bound to the term instead.
+//! A command that writes nothing does not go through the log, so a deposed leader could answer it
+//! with stale data. The leader's lease is therefore checked both before the command is evaluated
+//! and, in `confirm`, afterwards. Writes are tied to the Raft term instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,23 +44,25 @@ use crate::server::Server;
 
 /// How long a command waits for its shard to have a leader.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// Delay after a race with a split, a new term, or the entries that a follower applies.
+/// Delay before retrying a request that raced with a shard split, a new term, or a follower
+/// applying log entries.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(2);
-/// Time alone changes some routes, as that of an isolated leader. No event announces that.
+/// Maximum time between routing attempts. Some routes change purely through a timeout, such as that
+/// of an isolated leader, and no event signals this.
 const LONGEST_SLEEP: Duration = Duration::from_millis(100);
 
 pub(crate) enum Route {
     Here(NeededLeadership),
-    /// Check again after a wait.
+    /// Route the request again after the given wait.
     Later(Wait),
-    /// Forward it to the leader of this shard.
+    /// Forward the request to the leader of this shard.
     Forward(ShardId),
-    /// Forward its parts to the leaders of several shards.
+    /// Split the request and forward the parts to the leaders of several shards.
     Scatter(Fanout),
     Refused(CommandError),
 }
 
-/// Where the keys of a command are.
+/// The location of a command's keys within the cluster.
 pub(super) enum KeyLocation {
     /// The command has no keys.
     Nowhere,
@@ -136,7 +140,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         {
             return Route::Refused(LOADING);
         }
-        // Read before the slot map, so that a split in between is detected.
+        // Read the split count before the slot map, so that a concurrent split is detected.
         let splits = self.splits();
         let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
@@ -173,18 +177,19 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         route
     }
 
-    /// The router of a replicated server, for its clients. Requests of nodes are routed as in any cluster.
+    /// Returns the router for client requests on a replicated server. Requests from other nodes use
+    /// ordinary cluster routing.
     #[inline]
     fn router(&self) -> Option<Router<'s>> {
         Router::of(self.server).filter(|_| self.session.sender() == Sender::Client)
     }
 
-    /// Number of splits of shards, as far as this node knows.
+    /// Returns the number of shard splits that this node knows about.
     fn splits(&self) -> u32 {
         self.server.cluster.as_deref().map_or(0, |cluster| cluster.shards.slots().splits())
     }
 
-    /// In a simulation, delays a read after the check of the lease, as a thread may be descheduled.
+    /// Randomly delays a read after its lease check, to simulate the thread being descheduled.
     #[cfg(feature = "simulated-cluster")]
     fn delay_read(&mut self, route: Route) -> Route {
         let Route::Here(needed @ NeededLeadership::Of(..)) = route else { return route };
@@ -222,7 +227,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if self.spec.special == Special::Exec
             && self.session.transaction().is_none_or(|it| it.has_errors())
         {
-            // It is refused in any case.
+            // This `EXEC` will be rejected anyway, so it does not need to be routed.
             return Ok(KeyLocation::Nowhere);
         }
         let (queued, watched) = match self.spec.special {
@@ -239,7 +244,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 .map_or(KeyLocation::Nowhere, KeyLocation::Decided));
         };
         let shard = map.owner_of(first);
-        // Watched keys may have other slots, but writes to them must be in the same log.
+        // Watched keys may be in other slots, but must belong to the same shard so that writes to
+        // them go through the same log.
         if watched().any(|slot| map.owner_of(slot) != shard) {
             return Err(CROSS_SLOT);
         }
@@ -252,8 +258,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         parts.map(KeyLocation::Shards).ok_or(CROSS_SLOT)
     }
 
-    /// Whether a command on all keys would miss those of a shard that this node leads but cannot
-    /// answer for now.
+    /// Returns whether a keyspace-wide command would omit the keys of a shard that this node leads
+    /// but cannot currently serve.
     fn misses_keys(&self) -> bool {
         let is_of_leaders =
             self.session.reads() == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
@@ -262,14 +268,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             _ => !self.session.is_in_transaction() && self.spec.is_about_all_keys,
         };
         is_about_all
-            // The node that asks for a part checks its shards.
+            // For one part of a cluster-wide command, the requesting node checks which shards were
+            // covered.
             && self.session.client().flags().part().is_none()
             && is_of_leaders
             && (Scope::is_hindered(&self.server.data)
                 || self.server.sharded_cluster().is_some_and(|it| it.is_advertised_wrongly()))
     }
 
-    /// Whether commands of this session are forwarded.
+    /// Returns whether this session's commands are forwarded to the leader rather than redirected.
     pub(super) fn forwards(&self) -> bool {
         let routing = self.session.client().flags().routing(&self.server.data);
         (routing == Routing::Forward || self.session.is_console())
@@ -277,15 +284,17 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             && self.server.replicated.is_none()
     }
 
-    /// Whether a command is only queued, as its transaction is forwarded as a whole. This node
-    /// refuses `WATCH` then: the leader does not know of the transaction yet.
+    /// Returns whether a command is only queued here because its transaction will be forwarded as a
+    /// whole. A `WATCH` inside the transaction is also handled (and rejected) locally, because the
+    /// leader does not know about the transaction yet.
     fn is_for_later(&self) -> bool {
         self.session.is_in_transaction()
             && (!self.spec.runs_in_multi || self.spec.special == Special::Watch)
             && self.forwards()
     }
 
-    /// Whether this node may answer for the shard.
+    /// Decides whether this node may serve the shard, or whether the request must wait or go to
+    /// another node.
     fn admit(&mut self, (shard, slot): (ShardId, Slot), splits: u32) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
@@ -298,7 +307,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Authority::Leads(_) if self.misses_keys() => wait(self.server, self.session),
             Authority::Leads(lease) => {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
-                // `EXEC` reads only once, so a majority is asked first.
+                // `EXEC` cannot be rerun, so leadership is confirmed with a quorum before it reads.
                 let reads =
                     self.spec.special == Special::Exec || self.spec.flags.contains(Flags::READONLY);
                 if reads
@@ -309,7 +318,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 if self.spec.needs_lock() {
                     let queue_id = QueueId::of(shard);
-                    // Locked first, so that a transfer cannot find the queue quiet before this write.
+                    // Lock the queue before checking whether the shard is closed, so that a
+                    // leadership transfer cannot find the queue idle just before this write.
                     let state = self.turn.access.queue(queue_id);
                     if local.is_closed() {
                         self.turn.access.release_queue();
@@ -330,7 +340,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             {
                 self.admit_at_replica((shard, slot))
             }
-            // The known leader may be gone, without a majority to elect another one.
+            // Wait instead of redirecting, because the last known leader may be down with no quorum
+            // to elect another.
             Authority::Elsewhere(_) | Authority::Absent
                 if !cluster.views.newest().may_be_led(shard) =>
             {
@@ -348,7 +359,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         }
     }
 
-    /// Whether the command is a search that the leader should answer, as this follower builds its index.
+    /// Returns whether the command is a search that the leader should answer because this follower
+    /// is still building the index.
     fn awaits_index(&self) -> bool {
         self.spec.categories.contains(Categories::SEARCH)
             && self.router().is_some()
@@ -370,7 +382,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         };
         let host = address.host();
         let port = address.port();
-        // Messages go to the connection that subscribes.
+        // Subscriptions cannot be forwarded, because messages are delivered on the connection that
+        // subscribed.
         if !self.forwards() || self.spec.subscribes {
             let moved = format!("MOVED {slot} {host}:{port}");
             return Route::Refused(CommandError::Retry(moved.into()));
@@ -386,7 +399,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         Route::Forward(shard)
     }
 
-    /// Asks a majority whether this node leads. The command is retried afterwards.
+    /// Asks a quorum to confirm that this node is still the leader, and schedules a retry of the
+    /// command.
     pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return wait(self.server, self.session);
@@ -405,7 +419,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     }
 }
 
-/// Whether the command may read a key several times, as a script does.
+/// Returns whether the command may read a key several times, as a script can.
 fn reads_often(spec: &Registered) -> bool {
     spec.categories.contains(Categories::SCRIPTING)
 }
@@ -419,7 +433,8 @@ pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
     }
 }
 
-/// As [`wait`], but retries after [`RETRY_DELAY`].
+/// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike [`wait`],
+/// this does not wait for a route change.
 pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
         Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
@@ -427,8 +442,9 @@ pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
     }
 }
 
-/// The rest of [`LEADER_TIMEOUT`]. A command has none if its transaction has failed already: otherwise
-/// each command of a pipeline would wait that long.
+/// Returns how much of [`LEADER_TIMEOUT`] remains, or `None` if it has elapsed. A command in an
+/// already failed transaction gets no time, because otherwise each pipelined command would wait for
+/// the full timeout.
 fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return None;
@@ -437,8 +453,9 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     server.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
 }
 
-/// Waits for a change since the previous wait of the session, which was before this routing. That may
-/// cost one more attempt, but requests that never wait need not read the count.
+/// Waits until the routes differ from those seen at the session's previous wait. Using that older
+/// baseline may cost one extra attempt, but requests that never wait do not have to read the change
+/// counter.
 pub(super) fn await_change(server: &Server, session: &mut Session, left: Duration) -> Route {
     let count = server.cluster.as_ref().map_or(0, |cluster| cluster.shards.route_changes().count());
     let changes = session.waiting_mut().replace_route_changes(count);

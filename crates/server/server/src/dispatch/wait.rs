@@ -19,39 +19,46 @@ use aryavarth_write_path::{BatchNumber, QueueId};
 
 use crate::server::Server;
 
-/// What a connection waits for.
+/// The event that a suspended connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// The end of its job.
     Job,
     /// The records that its request has missed. The caller [takes](crate::run::Turn::take_misses) and fetches them.
     Disk,
-    /// This moment of the monotonic clock.
+    /// Waits until the given monotonic time.
     Until(Duration),
-    /// The end of `CLIENT PAUSE`: this moment, or earlier.
+    /// Waits for `CLIENT PAUSE` to be lifted, at the latest until the given monotonic time.
     Pause(Duration),
-    /// A write to one of its keys, until this moment of the monotonic clock.
+    /// Waits for a write to one of the command's keys, with an optional deadline in monotonic time.
     Keys(Option<Duration>),
-    /// The leader of its keys' shard, where the command may wait for a write.
+    /// Waits for a reply from the shard's leader, where the forwarded command may block on its
+    /// keys.
     Leader,
-    /// The end of the tunnel through which the leader serves the connection from now on.
+    /// Waits for the tunnel to close, since the leader now serves the connection through it.
     Tunnel,
     /// The client has too many unsent replies, and must read some of them first.
     Output,
-    /// Another thread has locked its keys or proposes a long batch, or blocked commands on its keys come
-    /// first. All announce their progress. `changes` is the number of earlier announcements.
+    /// Another thread has locked the request's keys or is proposing a large batch, or clients
+    /// blocked on those keys must be served first. Progress in any of these increments a counter,
+    /// whose last observed value is `changes`.
     Lock { changes: u64 },
-    /// The queue has too many uncommitted writes. The log wakes the worker when another batch completes.
-    /// Without a majority none may complete; the worker's next tick then finds the lease expired.
+    /// The queue contains too many uncommitted writes. The log wakes the worker when another batch
+    /// completes. Without a quorum that may never happen, in which case a later tick of the worker
+    /// detects the expired lease.
     FullQueue { queue_id: QueueId, completed: BatchNumber, has_lease: bool },
-    /// Too many messages wait for their delivery. The delivery that ends this wakes the workers.
+    /// Too many messages are awaiting delivery to clients. The workers are woken when the
+    /// congestion clears.
     Messages,
-    /// The data exceeds a limit, or the volume of a cache is short. The eviction wakes the workers when it has succeeded or failed.
+    /// The dataset exceeds a limit, or the server is a cache whose volume is low on space. The
+    /// workers are woken when eviction succeeds or fails.
     Eviction { arrived: Duration },
-    /// Another thread loads the libraries of the catalog, and then wakes the workers.
+    /// Another thread is loading the catalog's function libraries, and will wake the workers when
+    /// it finishes.
     Catalog,
-    /// No leader takes the request. The node announces each change of its routes; `changes` is their
-    /// number before the request was routed. The wait ends at `until` in any case.
+    /// No leader is available for the request. The wait ends when the node's route change counter
+    /// differs from `changes`, its value before the request was routed, or at `until` at the
+    /// latest.
     NoRoute { changes: u32, until: Duration },
 }
 

@@ -1,4 +1,7 @@
-//! Runs waiting commands again after one of their keys was written.
+//! Reruns blocked commands, such as `BLPOP`, after one of their keys has been written.
+//!
+//! Each key has a line of blocked clients, which are served in arrival order. A long line is served
+//! in time slices so that it does not starve the worker's other requests.
 //!
 //! ```text
 //!  XADD s ─▶ line of `s`: 3,000 commands ─ 1 ms ─▶ other requests of the worker ─▶ the rest of the line
@@ -26,19 +29,21 @@ use crate::command::{Registered, registry};
 use crate::run::resumed::Resumed;
 use crate::run::{ServerContext, Turn};
 
-/// Longest time for which a thread serves waiting commands before it continues with others.
+/// Maximum time that a thread spends serving blocked commands before it yields to other requests.
 const SERVING_TIME: Duration = Duration::from_millis(1);
-/// Number of short commands and keys that are served together, however slow the thread is. Reads do not
-/// wait for an interrupted line, so only this lets them see a short line served at once, as in Redis.
+/// Minimum number of short commands and keys served per time slice, however slow the thread is.
+/// Reads can run between slices, so this minimum makes a small group of blocked clients appear to
+/// be served atomically, as in Redis.
 const SERVED_TOGETHER: usize = 16;
-/// Bytes of a reply that count as one more command.
+/// Number of reply bytes that count as one additional command when measuring the work done in a
+/// time slice.
 const SHORT_REPLY: usize = 1024;
 
-/// The work of one step of serving.
+/// The deadline and progress of one time slice spent serving blocked clients.
 struct Step {
-    /// A moment of the monotonic clock.
+    /// The end of the time slice, on the monotonic clock.
     until: Duration,
-    /// Number of short commands and keys so far.
+    /// Number of short commands and keys processed in this time slice.
     work: usize,
 }
 
@@ -48,16 +53,16 @@ impl Step {
     }
 }
 
-/// What running a waiting command again has led to.
+/// The outcome of rerunning a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Served {
-    /// The command has ended.
+    /// The command has finished and is no longer blocked.
     Yes,
-    /// It found nothing, and waits on.
+    /// The command found no data and remains blocked.
     No,
 }
 
-/// The value of an awaited key.
+/// The type and expiry time of a key on which clients are blocked.
 #[derive(Clone, Copy, Debug, Default)]
 struct AwaitedValue {
     found: Option<ValueType>,
@@ -65,8 +70,8 @@ struct AwaitedValue {
 }
 
 impl Turn<'_> {
-    /// Makes a command wait for its keys. Their queue has been locked since the command began.
-    /// Returns when the wait ends at the latest.
+    /// Blocks a command on its keys and returns its deadline, if any. The keys' queue must have
+    /// been locked since the command began.
     pub(crate) fn begin_key_wait(
         &mut self,
         session: &mut Session,
@@ -97,8 +102,8 @@ impl Turn<'_> {
         until
     }
 
-    /// Serves the commands that wait for keys of the locked queue, if some were written. Called
-    /// after each command; and before each one, as other threads may have written.
+    /// Serves the clients blocked on any newly written keys of the locked queue. This is called
+    /// after each command, and also before it because other threads may have written.
     #[inline]
     pub(crate) fn serve_waiters(&mut self) {
         if let Some(state) = self.access.locked_queue()
@@ -109,7 +114,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Whether a command has to run after waiting ones that use its keys: they are being served.
+    /// Returns whether a command must wait because clients blocked on its keys are still being
+    /// served.
     #[cold]
     pub(crate) fn follows_waiters(
         &mut self,
@@ -121,7 +127,7 @@ impl Turn<'_> {
         let Some(state) = self.access.locked_queue() else { return false };
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
-            // Such as `EXEC`.
+            // A command without key arguments, such as `EXEC`, may touch any key.
             return waiters.precede(keyspace, None);
         }
         spec.keys(&args).any(|key| waiters.precede(keyspace, Some(&args[key])))
@@ -129,11 +135,12 @@ impl Turn<'_> {
 
     #[cold]
     fn serve_written(&mut self, queue_id: QueueId) {
-        // The release of the lock notifies a worker.
+        // Nothing can be served while all keys are locked. Releasing the lock notifies a worker.
         if self.access.queue(queue_id).locks().cover_all() {
             return;
         }
-        // A handover would leave the outcome of a pop unknown. If it fails, the next tick serves.
+        // Do not serve during a leadership transfer, which would leave the outcome of a pop
+        // unknown. If the transfer fails, the next tick serves the blocked clients.
         if self
             .server
             .cluster
@@ -157,13 +164,13 @@ impl Turn<'_> {
                 break;
             }
         }
-        // The time belongs to the commands that were served.
+        // Exclude the time spent serving blocked commands from the duration of the current command.
         self.began = interrupted + clock::monotonic().saturating_sub(begun);
         self.access.resume_request(suspended);
     }
 
-    /// Serves the clients that wait for a key, in order of arrival, until its value is used up.
-    /// Returns false if the line is unfinished at the end of `step`.
+    /// Serves the clients blocked on a key in arrival order, until its value is exhausted. Returns
+    /// `false` if the time slice `step` runs out first.
     fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, step: &mut Step) -> bool {
         let Some(database) = self.server.data.databases().of_keyspace(written.keyspace) else {
             return true;
@@ -175,8 +182,9 @@ impl Turn<'_> {
             let Some(waiter) = self.access.queue(queue_id).waiters().next(written, found) else {
                 return true;
             };
-            // The worker of a client that has left removes it from the line soon. It may not know yet
-            // that the connection is closed. The client would lose what its command takes.
+            // Skip disconnected clients, because anything popped for them would be lost. The
+            // client's worker will remove it from the wait queue soon, but may not have noticed the
+            // closed connection yet.
             let client = WaitingSession::of(&waiter).client();
             let may_answer = client.is_blocked()
                 && !client.flags().killed.load(Ordering::Relaxed)
@@ -195,8 +203,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns the type of the value of a key. Notes when the value expires, which ends the wait of
-    /// consumers.
+    /// Returns the type of a key's value and records its expiry time, at which blocked stream
+    /// consumers must be woken.
     fn note_deadline(
         &mut self,
         queue_id: QueueId,
@@ -208,7 +216,7 @@ impl Turn<'_> {
         found
     }
 
-    /// The value of a key, which may be uncommitted.
+    /// Looks up the type and expiry time of a key, taking uncommitted writes into account.
     fn awaited_value(
         &mut self,
         queue_id: QueueId,
@@ -230,21 +238,22 @@ impl Turn<'_> {
                 .read(key, |entry| (ValueType::of(entry.tag, entry.value), entry.expires_at))
             {
                 Ok(Some(found)) => found,
-                // A record that cannot be read serves no client.
+                // Treat an unreadable record as a missing key.
                 Ok(None) | Err(_) => return AwaitedValue::default(),
             },
         };
         AwaitedValue { found, expires_at }
     }
 
-    /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.
+    /// Reruns a blocked command and sends the reply to its client, unless the command remains
+    /// blocked.
     fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut Step) -> Served {
         self.access.propose_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
         let mut session = WaitingSession::of(waiter).stand_in();
         let mut bytes = Vec::new();
-        // In a transaction, no command waits for anything.
+        // Use transaction mode, in which commands never wait.
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();

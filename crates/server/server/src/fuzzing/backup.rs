@@ -1,4 +1,5 @@
-//! Logical backups. The objects get correct checksums, as an attacker would compute them.
+//! Fuzz target for logical backups. The input is split into objects, which are given valid
+//! checksums because an attacker could compute them too.
 //!
 //! ```text
 //!  name \n content │ 0xFE │ name \n content …

@@ -1,7 +1,8 @@
-//! The data of a Redis: RDB files, append-only files, and the replication stream.
+//! Fuzz targets for data that comes from Redis: RDB files, append-only files, and the replication
+//! stream.
 //!
-//! A value that was accepted can still break a later command. So a server stores the values of
-//! files, and runs commands of their types on them.
+//! A value that parses successfully can still break a later command. The values from each file are
+//! therefore stored in a server and exercised with the commands of their type.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -24,11 +25,12 @@ use crate::worker::{IdleState, ManualWorker};
 
 /// Maximum length of a value, in bytes.
 const LONGEST: usize = 1 << 16;
-/// Number of inputs that share a server. Its start takes longer than most of them.
+/// Number of fuzz inputs that share one server, because starting a server takes longer than running
+/// most inputs.
 const INPUTS_PER_SERVER: usize = 500;
 
-/// Loads an RDB file, and returns the number of values. A wrong checksum does not stop the fuzzer,
-/// as it is checked last.
+/// Loads an RDB file and returns the number of values. A wrong checksum does not hinder the fuzzer,
+/// because it is verified last.
 pub fn rdb(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = RdbReader::open_base(bytes, LONGEST) else { return 0 };
     let mut packed = Vec::new();
@@ -82,7 +84,8 @@ pub fn aof(bytes: &[u8]) -> usize {
     files.len() + count as usize
 }
 
-/// Reads the answers of a source of `REPLICAOF`. Returns the number of masters or commands.
+/// Parses `bytes` as the responses of a `REPLICAOF` source. Returns the number of masters or
+/// commands found.
 pub fn replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
         let (packed, count) = follow(&server.data, bytes).unwrap_or_default();
@@ -91,7 +94,8 @@ pub fn replication(bytes: &[u8]) -> usize {
     })
 }
 
-/// A loader waits for one reply to each command. So the server must find as many requests.
+/// Asserts that `packed` decodes to exactly `count` requests. A loader waits for one reply per
+/// command, so the counts must agree.
 pub(super) fn check_count(packed: &[u8], count: u64) {
     let mut found = (0, 0);
     aryavarth_write_path::Commands::each(packed, |words, packed| {
@@ -100,7 +104,7 @@ pub(super) fn check_count(packed: &[u8], count: u64) {
     assert_eq!(found, (count, packed.len()), "{}", packed.escape_ascii());
 }
 
-/// A server that is empty between two inputs.
+/// A server that is reused across fuzz inputs and is empty before each one.
 struct Destination {
     server: Arc<Server>,
     connection: ManualWorker,
@@ -111,7 +115,8 @@ struct Destination {
 impl Destination {
     fn with<R>(work: impl FnOnce(&mut Destination) -> R) -> R {
         thread_local! {
-            // Never dropped with its thread: a store needs other thread-local variables for that.
+            // The server must not be dropped at thread exit, because dropping a store needs other
+            // thread-local variables.
             static KEPT: ManuallyDrop<Cell<Option<Destination>>> = ManuallyDrop::default();
         }
         let mut destination = KEPT.with(|kept| kept.take()).unwrap_or_else(Destination::start);
@@ -135,8 +140,9 @@ impl Destination {
         super::stop(&self.server.data, &self.server.log, self.committer);
     }
 
-    /// The commands that write keys, and then those that read and remove these keys. Other commands
-    /// could reach the real disk or the network.
+    /// Returns the commands in `packed` that write keys, followed by commands that read and delete
+    /// those keys. All other commands are dropped, because they could reach the real disk or
+    /// network.
     fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
         let mut writes = Vec::new();
         let mut keys = BTreeSet::new();

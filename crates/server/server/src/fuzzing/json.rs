@@ -1,4 +1,4 @@
-//! A path, a JSON document and a value, each on a line.
+//! Fuzz target for JSON paths. The input is three lines: a path, a document and a new value.
 
 use aryavarth_jsonpath::edit::{self, Write};
 use aryavarth_jsonpath::{Budget, Need, Path, Value, parse, to_text};
@@ -8,7 +8,8 @@ use aryavarth_types::module::DataType;
 /// Maximum memory of one operation, in bytes.
 const MEMORY: usize = 16 << 20;
 
-/// Selects, writes and removes at the path. Returns the number of matches.
+/// Selects, writes and removes the values matched by the input's path. Returns the number of
+/// matches.
 pub fn json(bytes: &[u8]) -> usize {
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
     let [path, document, new] = [(); 3].map(|()| lines.next().unwrap_or_default());
@@ -42,7 +43,7 @@ fn within_limit<R>(work: impl FnOnce(&mut Budget<'_>) -> R) -> R {
     }))
 }
 
-/// What a command would store can be read again.
+/// Asserts that a document survives a round trip through its stored form.
 fn check(root: &Value) {
     let text = to_text(root);
     assert_eq!(parse(text.as_bytes()).as_ref(), Ok(root));

@@ -1,4 +1,4 @@
-//! Scripts, and the libraries of Lua.
+//! Fuzz target for Lua scripts and the libraries available to them.
 //!
 //! ```text
 //!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
@@ -7,7 +7,8 @@
 use aryavarth_lua::{Host, Interpreter, LogLevel, Random, Script, Verdict};
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_one_reply};
 
-/// Calls of the libraries that parse their arguments. Most changes of a script only break its syntax.
+/// Fixed scripts that pass fuzzed arguments to the library functions that parse input. Mutating a
+/// script usually only breaks its syntax.
 const CALLS: [&str; 8] = [
     "local v = cjson.decode(ARGV[1]) return {v, cjson.encode(v), cmsgpack.pack(v)}",
     "local v = {cmsgpack.unpack(ARGV[1])} return {v, cmsgpack.pack(v), cjson.encode(v)}",
@@ -18,15 +19,15 @@ const CALLS: [&str; 8] = [
     "return string.format(unpack(ARGV))",
     "return {_G[ARGV[1]][ARGV[2]](unpack(ARGV, 3))}",
 ];
-/// Small, so that scripts reach it.
+/// The interpreter's memory limit in bytes, kept small so that scripts can reach it.
 const MEMORY: usize = 1 << 20;
-/// Number of checks after which a script is stopped.
+/// Number of periodic interrupt checks after which a script is stopped.
 const CHECKS: usize = 100;
 
-/// Runs a script. Returns 1 if it has a reply.
+/// Runs a script. Returns 1 if it produces a reply, and 0 otherwise.
 ///
 /// # Panics
-/// If the reply is no RESP.
+/// Panics if the reply is not valid RESP.
 pub fn lua(bytes: &[u8]) -> usize {
     let mut parts = bytes.split(|byte| *byte == 0xFE);
     let code = match parts.next().unwrap_or_default() {
@@ -44,7 +45,7 @@ pub fn lua(bytes: &[u8]) -> usize {
     usize::from(outcome.is_ok())
 }
 
-/// Replies to each command with its words.
+/// A script host that answers each command by echoing its arguments.
 #[derive(Default)]
 struct Echo {
     checks: usize,

@@ -1,4 +1,4 @@
-//! A strict parser of replies.
+//! A strict parser that validates the server's RESP replies.
 
 use memchr::memmem;
 
@@ -8,11 +8,11 @@ const DEEPEST: usize = 16;
 /// What follows the last complete reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Nothing.
+    /// The output ends with a complete reply.
     Whole,
-    /// An incomplete reply.
+    /// The output ends with an incomplete reply.
     Cut,
-    /// Something else.
+    /// The remaining bytes are not valid RESP.
     Malformed,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn replies(bytes: &[u8]) -> (usize, End) {
     (count, End::Whole)
 }
 
-/// Removes a reply from the front.
+/// Parses one reply at the start of `bytes` and returns the remaining bytes.
 fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], End> {
     let end = memmem::find(bytes, b"\r\n").ok_or(End::Cut)?;
     let line = &bytes[..end];

@@ -1,9 +1,9 @@
-//! The configuration file of `redis-server`.
+//! Fuzz target for the `redis-server` configuration file.
 
 use aryavarth_resp::split_inline;
 use aryavarth_settings::{Config, LiveConfig, RedisArguments, Sources};
 
-/// Loads the settings, and shows them as `CONFIG GET *` does. Returns their number.
+/// Loads the settings and formats them as `CONFIG GET *` does. Returns the number of settings.
 pub fn redis_conf(bytes: &[u8]) -> usize {
     let input = String::from_utf8_lossy(bytes).into_owned();
     if input.lines().any(leaves_process) {
@@ -20,7 +20,7 @@ pub fn redis_conf(bytes: &[u8]) -> usize {
     }
 }
 
-/// Whether a line would search the real disk, or ask a name server.
+/// Returns whether a configuration line would access the real disk or trigger a DNS lookup.
 fn leaves_process(line: &str) -> bool {
     let mut words = Vec::new();
     let _ = split_inline(line.trim().as_bytes(), |word| words.push(word.to_ascii_lowercase()));

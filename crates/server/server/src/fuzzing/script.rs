@@ -1,4 +1,4 @@
-//! Turns any bytes into what a client sends.
+//! Turns arbitrary fuzz input into the byte stream that a client sends.
 //!
 //! ```text
 //!  first byte  │ the others
@@ -7,13 +7,14 @@
 //!  4 … 7, …    │ the same, without commands that change the number of replies
 //! ```
 //!
-//! The bytes also determine into which pieces it is cut.
+//! The input also determines how the stream is split into chunks.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::registry;
 
-/// Words that commands expect, and values at limits, separated by spaces. The last word is empty.
+/// Space-separated command keywords and boundary values to use as arguments. The last entry is the
+/// empty string.
 const WORDS: &str = "\
     a b c a b user:1 0 1 -1 2 7 100 1000 4095 4096 4097 9223372036854775807 \
     -9223372036854775808 9223372036854775808 4294967295 1.5 -inf nan 1e400 3.0e3 EX PX EXAT \
@@ -21,10 +22,11 @@ const WORDS: &str = "\
     #1 OVERFLOW SAT WRAP FAIL SET INCRBY LEN IDX MINMATCHLEN WITHMATCHLEN MATCH COUNT TYPE \
     string * [a- ?\\ REPLACE DB ABSTTL FREQ IDLETIME ON OFF SKIP YES NO ID ADDR SETNAME AUTH \
     default 3 on nopass ~* +@all -@write durability maxclients always ASYNC \r\n HELP x\0y ";
-/// Frequent commands, which create data for the others.
+/// Commands that are generated more often than the rest, because they create data for other
+/// commands to use.
 const OFTEN: &str = "SET GET INCR APPEND MULTI EXEC WATCH SETRANGE SETBIT BITFIELD DEL EXPIRE";
-/// Commands after which the number of replies may differ from that of requests: they turn off
-/// replies, reply several times, cause pushes, change limits, or end or block the connection.
+/// Commands that can make the number of replies differ from the number of requests. They disable
+/// replies, reply several times, cause pushes, change limits, or close or block the connection.
 const UNCOUNTED: [&str; 17] = [
     "REPLY",
     "CONFIG",
@@ -52,18 +54,18 @@ fn is_uncounted(text: &[u8]) -> bool {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Choice {
-    /// Any.
+    /// Generate any command.
     All,
-    /// Only those that keep the number of replies predictable.
+    /// Generate only commands that keep the number of replies predictable.
     Counted,
 }
 
-/// A generator that follows from `bytes`.
+/// Returns a random number generator seeded from `bytes`.
 pub(super) fn random(bytes: &[u8]) -> fastrand::Rng {
     fastrand::Rng::with_seed(xxh3_64(bytes))
 }
 
-/// What a client sends, and where it pauses.
+/// The bytes that a fuzzed client sends, and the offsets at which they are split into chunks.
 pub(super) struct Script {
     pub bytes: Vec<u8>,
     cuts: Vec<usize>,
@@ -84,7 +86,7 @@ impl Script {
         let mut cuts = Vec::new();
         let mut at = 0;
         while at < bytes.len() {
-            // Limits the number of pieces of a long script.
+            // Scale the chunk size with the input length, to limit the number of chunks.
             at += 1 + random.usize(..longest) + bytes.len() / 200;
             cuts.push(at.min(bytes.len()));
         }
@@ -96,13 +98,13 @@ impl Script {
         starts.zip(&self.cuts).map(|(start, end)| &self.bytes[start..*end])
     }
 
-    /// Whether the number of replies may differ from that of requests.
+    /// Returns whether the number of replies may differ from the number of requests.
     pub(super) fn is_uncounted(&self) -> bool {
         is_uncounted(&self.bytes)
     }
 }
 
-/// Bytes that choices are made with.
+/// The remaining fuzz input, which is consumed to choose commands and arguments.
 struct Source<'a>(&'a [u8]);
 
 impl Source<'_> {
@@ -122,9 +124,9 @@ impl Source<'_> {
         let mut bytes = Vec::new();
         while let Some(kind) = self.next() {
             match kind {
-                // Anything at all.
+                // Emit a few raw bytes.
                 0..4 => bytes.extend(self.take(usize::from(kind) + 1)),
-                // A line.
+                // Emit an inline command.
                 4..20 => {
                     bytes.extend(self.words(kind, choice).join(&b' '));
                     bytes.extend(b"\r\n");
@@ -135,7 +137,7 @@ impl Source<'_> {
         bytes
     }
 
-    /// A command and its arguments.
+    /// Generates a command name and its arguments.
     fn words(&mut self, kind: u8, from: Choice) -> Vec<Vec<u8>> {
         let choice = usize::from(self.next().unwrap_or(0));
         let name = if kind.is_multiple_of(2) {

@@ -1,4 +1,5 @@
-//! A schema, a JSON document, and the arguments of a search, each on a line.
+//! Fuzz target for search. The input contains a schema, a JSON document and the search arguments,
+//! one per line.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -9,9 +10,10 @@ use aryavarth_query::{
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
 
-/// Maximum bytes of one search. Each check of the time counts as a kilobyte.
+/// Memory budget of one search, in bytes. Each timeout check is charged as one kilobyte.
 const MOST: usize = 16 << 20;
-/// Fuzzers have their own allocator, so each check of the memory counts as at least so many bytes.
+/// Minimum number of bytes charged per memory check. Real usage cannot be measured, because fuzzers
+/// install their own allocator.
 const CALL: usize = 64;
 
 struct OneDocument {

@@ -1,4 +1,4 @@
-//! The frames that one node of a replicated server sends to another.
+//! Fuzz target for the tunnel frames exchanged by the nodes of a replicated server.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use aryavarth_connections::net::tunnel::{Link, Owner};
 use aryavarth_connections::session::handover::Handover;
 use futures_util::FutureExt;
 
-/// Receives messages that 0xFE separates, and echoes the data of each tunnel. Returns the number of
-/// sessions.
+/// Feeds a link with messages separated by 0xFE, and echoes the data of each tunnel. Returns the
+/// number of sessions decoded.
 pub fn tunnel(bytes: &[u8]) -> usize {
     let link = Arc::<Link>::default();
     let owner = Owner { worker: 0, client: ClientId(1) };
     let mut tunnels = Vec::new();
     let mut sessions = 0;
     for message in bytes.split(|byte| *byte == 0xFE) {
-        // As on a follower, where a client may connect at any time.
+        // Open a tunnel locally, as a follower does whenever a client connects.
         if message.is_empty() {
             tunnels.extend(link.open(owner, b""));
         }

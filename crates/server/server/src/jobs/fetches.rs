@@ -1,8 +1,10 @@
-//! Reads the records that requests have missed, on other threads. Then the requests run again.
+//! Reads uncached records from disk on other threads, so that the requests that need them can be
+//! retried.
 //!
-//! Waking a thread costs more CPU time than a short read. So the requests of a worker's round that
-//! lack one record each share a thread, which gives the disk all their reads at once. Every other
-//! request has a thread of its own, so that no client waits for the long reads of another.
+//! Waking a thread costs more CPU time than a short read. Requests from the same event loop
+//! iteration that each need a single record therefore share a thread, which submits all their reads
+//! together. Every other request gets its own thread, so that no client waits for another client's
+//! long reads.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::server::Server;
 /// Maximum number of requests that share a thread.
 const MAX_SHARED: usize = 16;
 
-/// The requests of one worker that wait for the start of their fetch.
+/// One worker's requests whose disk fetches have not been started yet.
 #[derive(Default)]
 pub(crate) struct Fetches(Vec<(ClientId, Misses)>);
 

@@ -1,5 +1,7 @@
-//! The jobs that are queued or running, by their client. A client has at most one, but a
-//! restarted node reuses the ids of its forwarded clients while their jobs may still run here.
+//! Tracks the queued and running jobs of each client.
+//!
+//! A client has at most one job, but an ID can have several: a restarted node reuses the IDs of its
+//! forwarded clients while their old jobs may still be running here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -8,17 +10,17 @@ use aryavarth_acl::spec::Spec;
 use aryavarth_connections::clients::ClientId;
 use parking_lot::Mutex;
 
-/// The pool for a command's job.
+/// The category of a job, which determines the thread pool that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// The commands of operators. They never queue behind the other classes, and are never cancelled.
+    /// Administrative commands. They never wait for jobs of other classes, and are never cancelled.
     Administration,
     Long,
     Script,
     Search,
 }
 
-/// What a job does.
+/// Describes a job: its command, its class, and whether it may write.
 #[derive(Clone, Copy, Debug)]
 pub struct Purpose {
     pub command: &'static Spec,
@@ -26,14 +28,14 @@ pub struct Purpose {
     pub may_write: bool,
 }
 
-/// Set when a job has ended.
+/// A flag that is set when a job finishes, and that other threads can wait on.
 type End = Arc<OnceLock<()>>;
 type OpenJob = (Purpose, End);
 
 #[derive(Clone, Default)]
 pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, Vec<OpenJob>>>>);
 
-/// Ends the entry of its job, also if that is dropped before it runs.
+/// A guard that unregisters its job on drop, even if the job never ran.
 pub(super) struct Entry {
     jobs: OpenJobs,
     client: ClientId,
@@ -70,7 +72,7 @@ impl OpenJobs {
     }
 }
 
-/// Jobs that write.
+/// A snapshot of the unfinished jobs that may write, used to wait for their completion.
 pub struct Writers(Vec<End>);
 
 impl Writers {
@@ -78,8 +80,8 @@ impl Writers {
         self.0.iter().all(|end| end.get().is_some())
     }
 
-    /// Blocks until all of them have ended. Not for the jobs of users, because one of the writers may
-    /// need the caller's thread.
+    /// Blocks until all these jobs have finished. User jobs must not call this, because one of the
+    /// writers may need the caller's thread.
     pub fn await_end(&self) {
         for end in &self.0 {
             end.wait();

@@ -1,4 +1,4 @@
-//! A pool of threads that the owners of its work share fairly. It grows as work arrives.
+//! A thread pool that grows on demand and is shared fairly among the owners of its tasks.
 //!
 //! ```text
 //!  work ─▶ a shared thread is free, or its owner has none? ─ yes ─▶ ready ─▶ a thread runs it
@@ -6,8 +6,9 @@
 //!            └▶ queue of its owner ─ other work ends; the owner with the fewest threads is next
 //! ```
 //!
-//! Running work cannot be preempted. So each owner gets one thread beyond the shared ones, and the
-//! operating system divides the time.
+//! Running tasks cannot be preempted, so one user could occupy all shared threads for a long time.
+//! An owner with no running task therefore gets an extra thread, and the operating system shares
+//! the CPU time between them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,42 +17,42 @@ use std::thread::{Builder, JoinHandle};
 
 use parking_lot::{Condvar, Mutex};
 
-/// The threads of a [`Pool`].
+/// The thread configuration of a [`Pool`].
 pub(super) struct PoolKind {
-    /// The name of each thread, before its number.
+    /// The prefix of the thread names, to which each thread's number is appended.
     pub name: &'static str,
     /// Number of threads that one owner can occupy.
     pub shared: usize,
-    /// Maximum number of threads, with those for owners that have no other.
+    /// Maximum number of threads, including the extra ones for owners that have no running task.
     pub most: usize,
-    /// In bytes.
+    /// Stack size of each thread, in bytes.
     pub stack_size: usize,
 }
 
-/// Those among whom a pool divides its threads.
+/// The party on whose behalf a task runs. A pool shares its threads fairly among owners.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {
     Server,
-    /// The other nodes of the cluster, on their own behalf.
+    /// Internal requests from the other nodes of the cluster.
     Nodes,
     User(Arc<[u8]>),
 }
 
-/// An owner that has work.
+/// The scheduling state of an owner that has tasks in the pool.
 struct Share<T> {
-    /// Number of its pieces of work that are ready or running.
+    /// Number of this owner's tasks that are ready or running.
     admitted: usize,
     waiting: VecDeque<T>,
-    /// The value of [`Schedule::turns`] at its arrival or its last admission.
+    /// The value of [`Schedule::turns`] when this owner first appeared or last had a task admitted.
     last_turn: u64,
 }
 
-/// Decides the order of work.
+/// Decides the order in which a pool's tasks run.
 struct Schedule<T> {
     kind: &'static PoolKind,
     shares: BTreeMap<Owner, Share<T>>,
     ready: VecDeque<(Owner, T)>,
-    /// The sum for all shares.
+    /// Number of ready or running tasks across all owners.
     admitted: usize,
     turns: u64,
 }
@@ -68,7 +69,7 @@ impl<T> Schedule<T> {
         self.admit();
     }
 
-    /// Called when a piece of work has ended.
+    /// Records that one of `owner`'s tasks has finished, and admits the next task.
     fn finish(&mut self, owner: &Owner) {
         self.admitted -= 1;
         let share = self.shares.get_mut(owner).expect("admitted work keeps its share");
@@ -79,7 +80,8 @@ impl<T> Schedule<T> {
         self.admit();
     }
 
-    /// Makes the next piece of work ready, if it may start. One arrival or end admits at most one.
+    /// Moves the next task to the ready queue if it may start. Each submission or completion admits
+    /// at most one task.
     fn admit(&mut self) {
         if self.admitted == self.kind.most {
             return;
@@ -115,13 +117,13 @@ pub(super) struct Pool<T>(Arc<Shared<T>>);
 struct Shared<T> {
     state: Mutex<State<T>>,
     changed: Condvar,
-    /// Number of pieces of work that threads have started.
+    /// Total number of tasks that the threads have started.
     started: AtomicU64,
 }
 
 struct State<T> {
     schedule: Schedule<T>,
-    /// `None` while no thread may start.
+    /// The pool's threads, or `None` while it is not allowed to start any.
     threads: Option<Vec<JoinHandle<()>>>,
     is_closed: bool,
 }
@@ -141,25 +143,27 @@ impl<T: Send + 'static> Pool<T> {
         self.0.state.lock().threads.get_or_insert_default();
     }
 
-    /// Starts all shared threads now. `perform` makes the function that runs the work of a thread.
+    /// Starts all shared threads now. `perform` creates the closure with which each thread runs its
+    /// tasks.
     pub fn start_shared<P>(&self, perform: impl Fn() -> P) -> std::io::Result<()>
     where
         P: Fn(T) + Send + 'static,
     {
         let mut state = self.0.state.lock();
-        // Work may have arrived before.
+        // Start enough threads for any tasks that were admitted before this call.
         (0..state.schedule.kind.shared.max(state.schedule.admitted))
             .try_for_each(|_| self.start_thread(&mut state, perform()))
     }
 
-    /// Adds work, and a thread if it needs one. A closed pool drops it: all connections have ended.
+    /// Submits a task, starting a thread if necessary. A closed pool drops the task, because all
+    /// connections have closed by then.
     pub fn send<P>(&self, owner: Owner, work: T, perform: impl FnOnce() -> P)
     where
         P: Fn(T) + Send + 'static,
     {
         let mut state = self.0.state.lock();
         if state.is_closed {
-            // Dropped work may send further work.
+            // Unlock before the task is dropped, because its destructor may submit another task.
             return drop(state);
         }
         state.schedule.add(owner, work);
@@ -205,10 +209,11 @@ impl<T: Send + 'static> Pool<T> {
         Ok(())
     }
 
-    /// Returns a function that samples the number of started pieces of work for the watchdog, or gives
-    /// `None` if no work is ready to start.
+    /// Returns a sampling function for the watchdog, which yields the number of tasks started so
+    /// far, or `None` if no task is ready to start.
     ///
-    /// It also wakes another thread for such work, in case the one that was woken first is stuck.
+    /// If a task is ready, the function also wakes another thread, in case the one that was woken
+    /// first is stuck.
     pub fn sampler(&self) -> impl FnMut() -> Option<u64> + Send + use<T> {
         let shared = Arc::clone(&self.0);
         move || {
@@ -220,12 +225,12 @@ impl<T: Send + 'static> Pool<T> {
         }
     }
 
-    /// Whether some work waits for the end of other work.
+    /// Returns whether any task is waiting for other tasks to finish.
     pub fn has_waiting(&self) -> bool {
         self.0.state.lock().schedule.shares.values().any(|share| !share.waiting.is_empty())
     }
 
-    /// Takes out work that waits for the end of other work.
+    /// Removes and returns the waiting tasks that match `is_removed`.
     pub fn remove_waiting(&self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         self.0.state.lock().schedule.remove_waiting(is_removed)
     }
@@ -243,7 +248,7 @@ impl<T: Send + 'static> Pool<T> {
 }
 
 impl<T> Pool<T> {
-    /// Ends the threads once all work is done, and returns them.
+    /// Tells the threads to exit once all tasks are done, and returns their join handles.
     pub fn close(&self) -> Vec<JoinHandle<()>> {
         let mut state = self.0.state.lock();
         state.is_closed = true;
@@ -281,7 +286,8 @@ mod tests {
         Owner::User(work.as_bytes()[..1].into())
     }
 
-    /// The first letter of a piece of work is its user.
+    /// Builds a schedule from space-separated task names. The first letter of each name identifies
+    /// its user.
     fn schedule(arrivals: &'static str) -> Schedule<&'static str> {
         let mut schedule = Schedule::new(&KIND);
         arrivals.split(' ').for_each(|work| schedule.add(user(work), work));

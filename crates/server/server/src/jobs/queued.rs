@@ -1,4 +1,5 @@
-//! Counts the requests of jobs as memory of clients, and limits those that wait for a thread.
+//! Charges the requests held by jobs to the client memory budget, and limits the total size of
+//! those waiting for a thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,29 +7,31 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::memory::Held;
 
-/// A request up to this length is always queued, and not counted. Each connection has one at most.
+/// Requests of up to this many bytes are always queued and are not counted. Each connection can
+/// have at most one queued request.
 const SHORT: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct QueuedRequests {
-    /// In bytes.
+    /// Total size of the counted requests that are waiting for a thread, in bytes.
     total: Arc<AtomicUsize>,
 }
 
-/// Counts until it is dropped.
+/// A guard that accounts for a queued request's memory until it is dropped.
 pub(super) struct QueuedRequest {
     _share: Share,
     held: Held,
 }
 
-/// The part of a request in the total of the waiting ones.
+/// One request's contribution to the total size of the waiting requests.
 struct Share {
     total: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl QueuedRequests {
-    /// Whether a request of so many bytes may wait. Half of the memory of clients stays for replies and commands.
+    /// Returns whether a request of this size may be queued. Half of the client memory budget is
+    /// reserved for replies and commands.
     pub fn admit(&self, data: &Data, bytes: usize) -> bool {
         let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
         bytes <= SHORT || self.total.load(Ordering::Relaxed) <= limit / 2
@@ -44,7 +47,8 @@ impl QueuedRequests {
 }
 
 impl QueuedRequest {
-    /// Leaves the queue. The request counts for the clients until the result is dropped.
+    /// Marks the request as no longer queued. It still counts as client memory until the returned
+    /// guard is dropped.
     pub fn start(self) -> Held {
         self.held
     }

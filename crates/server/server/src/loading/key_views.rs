@@ -19,7 +19,7 @@ const VIEWS: [KeyView; 3] = [KeyView::Database, KeyView::Staged, KeyView::Staged
 pub(crate) struct KeyViews {
     /// The index of the current view in [`VIEWS`].
     current: AtomicUsize,
-    /// When the view has last changed, in microseconds of the monotonic clock.
+    /// When the view last changed, in microseconds on the monotonic clock.
     changed_at: AtomicU64,
     pins: [Arc<AtomicUsize>; VIEWS.len()],
 }
@@ -41,7 +41,7 @@ impl KeyViews {
         }
     }
 
-    /// Returns for how long the view has been the current one.
+    /// Returns how long the current view has been in effect.
     pub fn age(&self) -> Duration {
         clock::monotonic().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
     }

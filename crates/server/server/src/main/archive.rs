@@ -1,4 +1,5 @@
-//! What the command line cannot do with backups: reach object storage, and run commands.
+//! Backup operations that the command-line tool delegates to this program, because it cannot itself
+//! access object storage or run commands.
 //!
 //! ```text
 //!  --archive storage URL                                                          answers requests on its standard input
@@ -17,7 +18,7 @@ use aryavarth_server::restore::{OnRefusal, Restored, restore};
 use aryavarth_settings::is_url;
 use serde_json::{Value, json};
 
-/// The first argument.
+/// The first command-line argument, which selects archive mode.
 pub const WORD: &str = "--archive";
 
 pub fn main() -> ExitCode {

@@ -18,7 +18,7 @@ use aryavarth_settings::Config;
 use aryavarth_topology::Mode;
 use serde_json::json;
 
-/// The first argument.
+/// The first command-line argument, which selects fork mode.
 pub const WORD: &str = "--fork";
 
 pub fn main() -> ExitCode {

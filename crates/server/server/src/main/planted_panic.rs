@@ -1,7 +1,9 @@
-//! A panic that each test harness must notice. Shipped builds lack the feature `simulation`.
+//! Injects a panic to verify that every test harness notices one. This requires the `simulation`
+//! feature, which release builds do not have.
 //!
-//! The variable `PLANTED_PANIC` names a file. A server that has a key removes the file and panics.
-//! So the panic fires once, however many servers run, and a repeated test would pass.
+//! The environment variable `PLANTED_PANIC` names a file. The first server to store a key removes
+//! that file and panics. The panic therefore fires only once however many servers are running, and
+//! a retried test would pass.
 
 use std::path::PathBuf;
 use std::time::Duration;

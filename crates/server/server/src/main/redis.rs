@@ -1,4 +1,5 @@
-//! `redis-server` and `valkey-server`: this program under the names of Redis, with its command line and its file.
+//! Compatibility mode: when invoked as `redis-server` or `valkey-server`, this program accepts
+//! Redis's command line and configuration file.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -14,16 +15,17 @@ use aryavarth_os::logging::Console;
 use aryavarth_settings::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
 use aryavarth_topology::Address;
 
-/// The names of the program.
+/// The program names that select Redis compatibility mode.
 const NAMES: [&str; 2] = ["redis-server", "valkey-server"];
 
-/// Names that the image gives the program, so that it can say what to do instead.
+/// Sentinel program names, which the container image provides only so that the program can explain
+/// what to use instead.
 const SENTINEL_NAMES: [&str; 2] = ["redis-sentinel", "valkey-sentinel"];
 
-/// Distance of the port for other nodes from that for clients, as in Redis Cluster.
+/// Offset of the peer port from the client port, as in Redis Cluster.
 const PEERS_ABOVE: u16 = 10_000;
 
-/// Set for the process that `daemonize yes` starts.
+/// Environment variable that marks the child process started by `daemonize yes`.
 const IN_BACKGROUND: &str = "REDIS_SERVER_IN_BACKGROUND";
 
 const USAGE: &str = "\
@@ -42,7 +44,7 @@ Examples:
 
 This is Aryavarth, which stores data durably and in its own format. All settings: docs/configuration.md";
 
-/// Whether the program was started by one of the names of Redis.
+/// Returns whether the program was invoked under one of the Redis or Valkey program names.
 pub fn is_called() -> bool {
     has_name_in(&NAMES) || has_name_in(&SENTINEL_NAMES)
 }
@@ -74,7 +76,7 @@ pub fn main() -> ExitCode {
     super::finish(outcome, Style::Text)
 }
 
-/// Gives a node of a cluster the addresses that Redis finds by itself.
+/// Fills in a cluster node's peer and announce addresses, which Redis would detect automatically.
 fn choose_cluster_addresses(config: &mut Config) {
     if config.cluster == Switch::No {
         return;
@@ -96,10 +98,10 @@ fn choose_cluster_addresses(config: &mut Config) {
     }
 }
 
-/// The address of this machine on its default route. No packet is sent.
+/// Returns this machine's address on its default route, without sending any packets.
 fn outgoing_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // An address for documentation (RFC 5737).
+    // This address is reserved for documentation (RFC 5737).
     socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
@@ -113,7 +115,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         let read = io::stdin().read_to_string(&mut arguments.input);
         read.map_err(|error| Failure::file("read", Path::new("standard input"), &error))?;
     }
-    // The server enters its directory, and `CONFIG REWRITE` needs the file.
+    // Make the path absolute, because the server changes its working directory and `CONFIG REWRITE`
+    // must still find the file.
     arguments.file = arguments.file.map(|file| std::path::absolute(&file).unwrap_or(file));
     arguments.directory = std::env::current_dir().unwrap_or_default();
     let input = arguments.input.clone();
@@ -125,7 +128,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         return start_in_background(&input);
     }
     if is_in_background {
-        // Fails only if the process has a session of its own already.
+        // `setsid` fails only if the process already has its own session.
         let _ = rustix::process::setsid();
     }
     enter_directory(&mut config)?;
@@ -144,7 +147,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         if is_in_background {
             // Scripts read the log file as soon as the parent has exited.
             aryavarth_os::logging::flush();
-            // The process that waits for the line may be gone.
+            // Ignore write errors, because the parent that waits for this line may have exited.
             let _ = writeln!(io::stdout(), "ready");
         }
     });
@@ -160,7 +163,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     outcome
 }
 
-/// Logs the words for which programs that start Redis wait.
+/// Returns a function that logs the readiness message that programs which launch Redis wait for.
 fn ready_message(config: &Config) -> fn() {
     match (config.port, config.tls_port) {
         (0, 0) => || tracing::info!("* Ready to accept connections unix"),
@@ -169,14 +172,15 @@ fn ready_message(config: &Config) -> fn() {
     }
 }
 
-/// Whether standard output and standard error are the same file.
+/// Returns whether standard output and standard error are the same file.
 fn is_output_merged() -> bool {
     let files = [rustix::fs::fstat(io::stdout()), rustix::fs::fstat(io::stderr())];
     let [output, errors] = files.map(|file| file.ok().map(|file| (file.st_dev, file.st_ino)));
     output == errors
 }
 
-/// Enters `dir`, so that all relative paths begin there, as in Redis.
+/// Changes the working directory to `dir`, so that relative paths are resolved from there, as in
+/// Redis.
 fn enter_directory(config: &mut Config) -> Result<()> {
     let entered = std::env::set_current_dir(&config.dir).and_then(|()| std::env::current_dir());
     config.dir = entered.map_err(|error| Failure::file("enter", &config.dir, &error))?;
@@ -219,6 +223,6 @@ fn write_pid(path: &Path) {
 
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 fn remove(path: &Path) {
-    // It was not written if the start failed.
+    // The PID file does not exist if startup failed.
     let _ = std::fs::remove_file(path);
 }

@@ -1,4 +1,5 @@
-//! The budget for typical containers. The helpers take and return megabytes.
+//! Tests of the memory budget for typical containers. The helper functions take and return
+//! megabytes.
 
 use aryavarth::Fullness;
 

@@ -1,4 +1,4 @@
-//! The disk of a store on a tmpfs.
+//! A `Disk` wrapper that keeps a store on a tmpfs within the memory budget.
 
 use std::io;
 use std::path::{Path, PathBuf};

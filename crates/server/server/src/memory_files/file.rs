@@ -15,7 +15,8 @@ use super::MemoryFiles;
 pub(crate) struct LimitedFile {
     file: Arc<dyn DiskFile>,
     files: Arc<MemoryFiles>,
-    /// A file on the heap counts its own length, whereas a tmpfs counts that of its files.
+    /// Whether the file is on the heap and must account for its own length. A tmpfs reports the
+    /// usage of its files itself.
     is_on_heap: bool,
 }
 

@@ -28,10 +28,10 @@ use self::disk::TmpfsDisk;
 pub(crate) use self::file::LimitedFile;
 use crate::memory_budget::{FileUsage, Measurement};
 
-/// The reserve of a store is less than 1/n of its other files.
+/// A store's space reserve is smaller than 1/n of the total size of its other files.
 const RESERVE_PART: u64 = 8;
 
-/// The accounting for all files of one store that take memory.
+/// Tracks and limits the total size of a store's in-memory files.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryFiles {
     /// The file system of the store, if it is in memory.

@@ -18,8 +18,8 @@ use super::requests::{Condition, RECALL, Received, decode};
 use super::watch::{self, ParkedWatch, ParkedWatches};
 use crate::server::Server;
 
-/// Executes requests that another node forwarded, on the least busy worker. Returns nothing if that
-/// was interrupted.
+/// Executes requests forwarded by another node on the least busy worker. Returns an empty response
+/// if execution was interrupted.
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
     if body == RECALL {
         for client in server.clients.all() {
@@ -46,7 +46,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     };
     let run = |state| {
         let (requests, replies) = PeerRequests::new(requests.to_vec());
-        // Without a worker, the dropped requests answer that they are unread.
+        // If there is no worker, dropping the requests reports that they were never read.
         if let Some(worker) = WorkerHandle::least_busy(server.workers.all()) {
             worker.send(Message::PeerRequests { requests, from, login, protocol, database, state });
         }
@@ -56,7 +56,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     peer_replies::count(server.data.memory(), response.unwrap_or_default())
 }
 
-/// Runs requests if their condition holds. `None` if they were interrupted.
+/// Runs forwarded requests if their precondition holds. Returns `None` if they were interrupted.
 async fn run_under(
     server: &Server,
     condition: Option<Condition>,
@@ -93,14 +93,15 @@ async fn run_under(
     Some(response(replies))
 }
 
-/// The state of a call, with the watch that it continues.
+/// The state of an incoming forwarded call, including the `WATCH` that it resumes, if any.
 pub(crate) struct AcceptedCall {
     state: CallState,
     watch: Option<ParkedWatch>,
 }
 
 impl AcceptedCall {
-    /// `None` if that watch is lost.
+    /// Accepts a call, taking over the parked watch that it resumes. Returns `None` if that watch
+    /// has been lost.
     pub fn of(parked: &ParkedWatches, state: CallState) -> Option<AcceptedCall> {
         let watch = match state.resumed_watch {
             Some(number) => Some(parked.take(number)?),
@@ -122,7 +123,7 @@ impl AcceptedCall {
     }
 }
 
-/// The response to the node that has forwarded the requests.
+/// Builds the response for the node that forwarded the requests.
 fn response(PeerReplies { bytes, may_retry }: PeerReplies) -> Bytes {
     match may_retry {
         true => retry_later(&String::from_utf8_lossy(&bytes)),

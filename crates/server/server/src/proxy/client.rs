@@ -1,4 +1,4 @@
-//! Forwards requests to the leader of their shard, for clients that do not know clusters.
+//! Forwards requests to the leader of their shard, on behalf of clients that are not cluster-aware.
 //!
 //! ```text
 //!  requests ─▶ the known leader ─┬─ replies ─────▶ the client
@@ -29,13 +29,14 @@ use crate::server::Server;
 pub(super) const LEADER_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// How long the leader may take to answer.
 pub(super) const ANSWER_TIMEOUT: Timeout = Timeout::from_secs(10);
-/// How long a leader may still take after another has replaced it, and how often that is checked.
+/// How long to keep waiting for a leader's answer after another leader has replaced it.
 const FORMER_LEADER_TIMEOUT: Timeout = Timeout::from_secs(1);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before the next attempt.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Forwards requests to the leader. Returns its replies, or an error that says what is known.
+/// Forwards requests to the shard's leader. Returns its replies, or an error reply that states what
+/// is known about the outcome.
 pub(crate) async fn forward(
     server: Arc<Server>,
     shard: ShardId,
@@ -44,14 +45,14 @@ pub(crate) async fn forward(
     forward_within(server, shard, forwarded, ANSWER_TIMEOUT).await
 }
 
-/// As [`forward`], for a command that may wait until one of its keys is written. Drop the future if
-/// the client leaves: the leader then ends the wait.
+/// Like [`forward`], but for a blocking command that may wait until one of its keys is written.
+/// Drop the future if the client disconnects, which makes the leader cancel the wait.
 pub(crate) async fn forward_waiting(
     server: Arc<Server>,
     shard: ShardId,
     forwarded: ForwardedRequests,
 ) -> Vec<u8> {
-    // The connection to a leader that has failed ends by itself.
+    // No timeout is needed, because the connection to a failed leader closes on its own.
     forward_within(server, shard, forwarded, Timeout::NEVER).await
 }
 
@@ -80,7 +81,8 @@ async fn forward_within(
                 }
             };
             if longest == Timeout::NEVER {
-                // The command may have waited there for long.
+                // Time spent blocked on the leader does not count against the deadline for finding
+                // one.
                 deadline += asked.elapsed();
             }
             match answer {
@@ -103,9 +105,11 @@ async fn forward_within(
     b"-CLUSTERDOWN No leader of the key's shard answers\r\n".to_vec()
 }
 
-/// Ends some time after a shard has got another leader. A frozen leader keeps its connections open.
+/// Completes a short time after another node has replaced `leader`. This detects a frozen leader,
+/// whose connections stay open.
 async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
-    // This node may not know yet that `leader` leads.
+    // Remember the leader that this node currently knows, because it may not have learned of
+    // `leader`'s election yet.
     let earlier = member.leader_of(shard);
     let mut unreplaced = Instant::now();
     while unreplaced.elapsed() < member.timing().of(FORMER_LEADER_TIMEOUT) {
@@ -116,21 +120,22 @@ async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
     }
 }
 
-/// Sends requests of this node itself to another node. Returns whether it has answered.
+/// Sends this node's own internal requests to another node, and returns whether that node answered.
 pub(super) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -> bool {
     let own = ForwardedRequests::of_node(Database::FIRST, Harm::Twice, requests);
     member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
-/// Asks a node to end the waits of the commands that this node has forwarded. Each gets its reply,
-/// whereas a dropped request could lose an element that was just popped.
+/// Asks a node to unblock all commands that this node has forwarded to it. Each command still gets
+/// its reply, whereas dropping the request could lose an element that was just popped.
 pub(crate) async fn recall_waiting(member: &Member, node: NodeId) {
-    // The caller repeats it.
+    // Failures are ignored because the caller retries.
     let _ =
         member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
 }
 
-/// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
+/// Runs a keyless read on the given node on behalf of a user. Returns `None` if the node does not
+/// answer.
 pub(crate) async fn read_at_node(
     server: Arc<Server>,
     node: NodeId,
@@ -150,16 +155,16 @@ const UNANSWERED: &[u8] =
     b"-UNKNOWN Outcome unknown: the leader of the key's shard did not answer; read \
                             before doing it again\r\n";
 
-/// The answer of a leader.
+/// The outcome of sending requests to a leader.
 pub(super) enum Answer {
     Replies(Bytes),
-    /// The requests had no effect, for this reason: another node leads the shard, or none for now.
-    /// Only the leader knows that. The text of a reply does not say it, as a script can return any
-    /// error after it has written.
+    /// The requests had no effect and can be retried, because another node leads the shard or it
+    /// has no leader. The receiving node signals this explicitly: the reply text cannot be trusted,
+    /// since a script can return any error after writing.
     Retry(String),
-    /// No answer: the leader may have executed the requests.
+    /// No answer arrived, so the leader may or may not have executed the requests.
     Missing,
-    /// The leader never received them.
+    /// The leader never received the requests.
     NotReached,
 }
 
@@ -188,7 +193,7 @@ pub(super) async fn ask(
     }
 }
 
-/// The node that a `MOVED` among the replies names.
+/// Returns the node that a `MOVED` error in `replies` redirects to.
 fn named(member: &Member, replies: &str) -> Option<NodeId> {
     let moved = replies
         .lines()

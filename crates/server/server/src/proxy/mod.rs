@@ -1,4 +1,4 @@
-//! The way to the leader, and to other nodes. `dispatch` decides what takes it.
+//! Carries requests to the leader and to other nodes. `dispatch` decides which requests need this.
 //!
 //! ```text
 //!  a command ─┬────────────┐
@@ -10,8 +10,9 @@
 //!  a whole connection ───────▶ replicated ═ tunnel, no retries ═════┘
 //! ```
 //!
-//! `requests` and `replies` have the bytes of a call, and `peer_replies` counts their memory. `net` has the
-//! two kinds of sockets. `docs/decisions/cluster.md` says why there are two.
+//! `requests` and `replies` define the wire format of a call, and `peer_replies` accounts for the
+//! memory of replies. `net` implements the two kinds of sockets, and `docs/decisions/cluster.md`
+//! explains why there are two.
 
 mod answer;
 mod client;

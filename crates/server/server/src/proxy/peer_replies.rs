@@ -1,5 +1,6 @@
-//! Memory of replies that are forwarded between nodes. It counts as memory of clients on both nodes, so
-//! other clients are evicted, or get shorter replies, before the nodes run out of memory.
+//! Memory accounting for replies forwarded between nodes. A reply counts as client memory on both
+//! nodes, so that other clients are evicted or have their reply size limited before a node runs out
+//! of memory.
 
 use std::sync::Arc;
 
@@ -7,10 +8,10 @@ use bytes::Bytes;
 
 use aryavarth_keyspace::memory::ClientMemory;
 
-/// Length from which on a reply is counted, in bytes.
+/// Minimum length in bytes for a reply to be counted as client memory.
 const COUNTED_FROM: usize = 64 << 10;
 
-/// A reply, until its last reader drops it.
+/// A reply that counts as client memory until the last reference to it is dropped.
 struct Counted {
     memory: Arc<ClientMemory>,
     reply: Bytes,
@@ -28,7 +29,7 @@ impl Drop for Counted {
     }
 }
 
-/// Counts a reply that another node gets, or has sent.
+/// Charges a reply that is sent to or received from another node to the client memory budget.
 pub(super) fn count(memory: &Arc<ClientMemory>, reply: Bytes) -> Bytes {
     if reply.len() < COUNTED_FROM {
         return reply;

@@ -1,11 +1,11 @@
-//! Messages on their way to other nodes.
+//! Relays published messages to the other nodes.
 //!
 //! ```text
 //!  PUBLISH ─▶ a queue for each node ─ all that waits, as one request ─▶ the node ─▶ its subscribers
 //! ```
 //!
-//! A node gets the next request after it has answered the last one, so messages stay in order. What
-//! a node does not receive is lost.
+//! Only one request per node is in flight at a time, which keeps the messages in order. Messages
+//! that a node does not receive are lost.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::client::send_own;
 
-/// Maximum bytes of messages that wait for a node. Further ones are lost.
+/// Maximum bytes of messages queued for one node. Further messages are dropped.
 const MAX_WAITING: usize = 32 << 20;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub struct Relay {
 struct Queue {
     /// Requests that were not sent yet.
     waiting: Vec<u8>,
-    /// Whether a task sends the requests of this queue.
+    /// Whether a task is currently draining this queue.
     is_served: bool,
     /// Whether messages were lost since the queue was last empty.
     has_lost: bool,
@@ -57,8 +57,8 @@ impl Relay {
         }
     }
 
-    /// The waiting requests for a node. With `None`, the caller must not serve the queue any
-    /// longer.
+    /// Takes the requests queued for a node. If this returns `None`, the caller must stop draining
+    /// the queue.
     fn take(&self, node: NodeId) -> Option<Vec<u8>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&node)?;

@@ -1,4 +1,8 @@
-//! The replicated server: nodes with one shard, which clients see as a single Redis.
+//! The replicated server: a group of nodes that share one shard and appear to clients as a single
+//! Redis.
+//!
+//! A client may connect to any node. A follower tunnels the whole connection to the leader, and all
+//! of its tunnels are multiplexed over one link.
 //!
 //! ```text
 //!  client ─▶ leader                      serves it
@@ -7,9 +11,9 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `pipe` | how a link uses a pipe between two nodes |
-//! | `to_leader` | a follower's link |
-//! | `from_followers` | the leader's links |
+//! | `pipe` | carries a link over a pipe between two nodes |
+//! | `to_leader` | the follower's end of a link |
+//! | `from_followers` | the leader's end of its links |
 //!
 //! `dispatch/replicated.rs` decides which commands need the leader.
 
@@ -33,35 +37,36 @@ use parking_lot::Mutex;
 pub(crate) use self::from_followers::accept_link;
 use self::to_leader::ToLeader;
 
-/// The shard with all keys.
+/// The single shard that holds all keys of a replicated server.
 pub(crate) const SHARD: ShardId = ShardId(1);
-/// Time without a lease after which a leader counts as deposed, though it knows no successor.
+/// How long a leader may go without a lease before it considers itself deposed, even if it knows of
+/// no successor.
 const ISOLATED_AFTER: Timeout = Timeout::from_secs(1);
-/// Maximum time for which a stopping node waits for followers to close their links.
+/// Maximum time to wait during shutdown for followers to close their links.
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a node of a replicated server.
 pub(crate) struct Replicated {
     pub leadership: Arc<Leadership>,
     pub to_leader: ToLeader,
-    /// Each open link from a follower has a clone.
+    /// Counts the open links from followers, each of which holds a clone of this `Arc`.
     links: Arc<()>,
 }
 
-/// Which node leads the first shard, as far as this one knows.
+/// This node's view of which node leads the first shard.
 pub(crate) struct Leadership {
     shards: Arc<LocalShards>,
     views: Arc<Views>,
     timing: Timing,
-    /// The last lease that was seen: its term, and the moment of the monotonic clock.
+    /// The term of the last lease that was seen, and when it was seen on the monotonic clock.
     last_lease: Mutex<Option<(Term, Duration)>>,
 }
 
-/// The leader, as a follower reports it in `ROLE` and `INFO`.
+/// The replication status that a follower reports in `ROLE` and `INFO`.
 pub(crate) struct Followed {
     /// Whether this node is replacing its data with a snapshot from the leader.
     pub is_receiving_snapshot: bool,
-    /// Its address for clients; `None` if no leader is known.
+    /// The leader's client address, or `None` if no leader is known.
     pub leader: Option<Address>,
     /// Number of log entries that this node has applied.
     pub offset: u64,
@@ -76,8 +81,8 @@ impl Replicated {
         }
     }
 
-    /// Blocks until no follower has a link to this node. A follower closes its link when it knows
-    /// the next leader, and has the last replies.
+    /// Blocks until no follower has a link to this node, or until a timeout. A follower closes its
+    /// link once it knows the next leader and has received its outstanding replies.
     pub fn await_end_of_links(&self) {
         let until = clock::monotonic() + LINKS_TIMEOUT;
         while Arc::strong_count(&self.links) > 1 && clock::monotonic() < until {
@@ -85,21 +90,22 @@ impl Replicated {
         }
     }
 
-    /// Number of nodes that vote on writes, besides the leader.
+    /// Returns the number of voting nodes, excluding the leader.
     pub fn other_voters(&self) -> usize {
         let view = self.leadership.views.newest();
         let replicas = view.topology.as_ref().and_then(|topology| topology.replicas(SHARD));
         replicas.map_or(0, |replicas| replicas.voters.len().saturating_sub(1))
     }
 
-    /// `None` if the client of `session` is connected to the leader.
+    /// Returns the follower status to report to this session's client, or `None` if the client is
+    /// connected directly to the leader.
     pub fn followed(&self, session: &Session) -> Option<Followed> {
         self.followed_by_node().or_else(|| {
             session.is_tunnelled().then(|| self.following(self.leadership.views.newest().myself))
         })
     }
 
-    /// `None` if this node is the leader.
+    /// Returns this node's follower status, or `None` if it is the leader.
     pub fn followed_by_node(&self) -> Option<Followed> {
         self.leadership.term().is_none().then(|| self.following(self.leadership.other_leader()))
     }
@@ -118,7 +124,7 @@ impl Replicated {
 }
 
 impl Followed {
-    /// The address of the leader, or a placeholder as in Redis Sentinel.
+    /// Returns the leader's address, or the placeholder used by Redis Sentinel if it is unknown.
     pub fn host_and_port(&self) -> (&str, u16) {
         self.leader.as_ref().map_or(("?", 0), |leader| (leader.host(), leader.port()))
     }
@@ -131,8 +137,8 @@ impl Leadership {
         Leadership { shards, views, timing: cluster.timing, last_lease: Mutex::default() }
     }
 
-    /// The term in which this node serves clients as the leader. A short time without a lease, as
-    /// during a slow sync, does not end it.
+    /// Returns the term in which this node is serving clients as the leader, if any. A brief lapse
+    /// of the lease, for example during a slow sync, is tolerated.
     pub fn term(&self) -> Option<Term> {
         let local = self.shards.of(SHARD);
         let now = clock::monotonic();
@@ -147,14 +153,14 @@ impl Leadership {
         (leads && now.saturating_sub(seen) < self.timing.of(ISOLATED_AFTER)).then_some(term)
     }
 
-    /// Whether this node still serves clients as the leader of `term`.
+    /// Returns whether this node is still serving clients as the leader of `term`.
     #[inline]
     pub fn continues(&self, term: Term) -> bool {
         let lease = self.shards.of(SHARD).lease();
         lease.map(|lease| lease.term).or_else(|| self.term()) == Some(term)
     }
 
-    /// The leader, if it is another node.
+    /// Returns the current leader, if it is known and is not this node.
     pub fn other_leader(&self) -> Option<NodeId> {
         let view = self.views.newest();
         let leader = match self.shards.of(SHARD).authority() {
@@ -166,7 +172,7 @@ impl Leadership {
     }
 }
 
-/// Wakes the connections of some tunnels, with one message for each worker.
+/// Wakes the connections that own the given tunnels, sending one message per worker.
 fn wake(workers: &[Arc<WorkerHandle>], mut owners: Vec<Owner>) {
     owners.sort_unstable();
     owners.dedup();

@@ -1,9 +1,9 @@
-//! Takes the replies of another node apart. The client gets their bytes unchanged.
+//! Minimal parsing of another node's replies, whose bytes are passed to the client unchanged.
 
 use aryavarth_resp::{EXEC_ABORT_PREFIX, ErrorReason};
 
-/// The reply that follows the skipped lines, or a single error that refuses all requests. `None` if
-/// there are fewer replies than requests.
+/// Returns the reply that follows the first `skipped` lines, or a single error that rejects all the
+/// requests. Returns `None` if there are fewer replies than requests.
 pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
     if replies.starts_with(b"-") && after_line(replies).is_some_and(<[u8]>::is_empty) {
         return Some(replies);
@@ -12,8 +12,8 @@ pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
     (!rest.is_empty()).then_some(rest)
 }
 
-/// The reply for the client. If the leader has refused a queued command, the client has not seen that
-/// error, so the reply to `EXEC` names it.
+/// Returns the reply to send to the client. If the leader rejected a queued command, its error is
+/// included in the reply to `EXEC`, because the client has not seen it.
 pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
     let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
     match lines.find_map(|line| line.strip_prefix(b"-")) {
@@ -24,20 +24,20 @@ pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u
     }
 }
 
-/// What follows the first line; `None` if that has no end.
+/// Returns the bytes after the first line, or `None` if that line is unterminated.
 pub(super) fn after_line(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     Some(&bytes[end + 1..])
 }
 
-/// The number in a line that begins with `tag`.
+/// Parses the integer in a RESP line that begins with `tag`.
 pub(super) fn number(reply: &[u8], tag: u8) -> Option<i64> {
     let line = reply.strip_prefix(&[tag])?;
     let end = line.iter().position(|byte| *byte == b'\r')?;
     std::str::from_utf8(&line[..end]).ok()?.parse().ok()
 }
 
-/// The elements of a list of strings and nulls, as they are written.
+/// Splits a RESP array of strings and nulls into its elements, leaving them encoded.
 pub(super) fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
     let count = number(reply, b'*')?;
     let mut rest = after_line(reply)?;

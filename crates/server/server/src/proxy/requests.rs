@@ -1,4 +1,4 @@
-//! Requests that a node forwards, and their bytes between nodes.
+//! Forwarded requests and their wire format between nodes.
 
 use aryavarth_node::CLIENT_REQUESTS;
 use aryavarth_resp::{Protocol, cmd};
@@ -9,31 +9,36 @@ use super::keyspace::shards::NamedShard;
 const HAS_USER: u8 = 1;
 const HAS_DATABASE: u8 = 2;
 const HAS_CONDITION: u8 = 4;
-/// The body for [`recall_waiting`]: a protocol, a flag of its own, and no requests.
+/// The message sent by [`recall_waiting`]: a protocol version and a dedicated flag, with no
+/// requests.
 pub(super) const RECALL: &[u8] = &[2, 8];
 
-/// Whether a request may be sent twice.
+/// Whether it would be harmful to execute a request twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Harm {
-    /// The request only reads.
+    /// The request only reads, so it is safe to retry.
     None,
-    /// The request may write.
+    /// The request may write, so it must not be executed twice.
     Twice,
 }
 
-/// What the other node checks before it runs requests. Numbers are those of [tickets](super::watch).
+/// A precondition that the receiving node checks before it runs forwarded requests. The numbers
+/// identify [tickets](super::watch).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// It leads these shards until the end, and answers for them alone. They are sorted.
+    /// The receiver must lead these shards until the requests finish, and answers only for them.
+    /// The list is sorted.
     Leads(Vec<NamedShard>),
-    /// For `WATCH`: it has this parked watch, if any, and parks the extended one.
+    /// For `WATCH`: the receiver must hold the given parked watch, if any, and parks it again with
+    /// the new keys added.
     Watches(Option<u64>),
-    /// For a transaction: it has this parked watch, whose keys must be unchanged.
+    /// For a transaction: the receiver must hold this parked watch, and its keys must be unchanged.
     Unchanged(u64),
 }
 
 impl Condition {
-    /// `[kind u8][length u16 LE][shards, or a number u64 LE, or nothing]`
+    /// Appends the condition to `body` as
+    /// `[kind u8][length u16 LE][shards, or a number u64 LE, or nothing]`.
     fn encode(&self, body: &mut Vec<u8>) {
         let (kind, bytes): (u8, Vec<u8>) = match self {
             Condition::Leads(shards) => (0, shards.iter().flat_map(NamedShard::encode).collect()),
@@ -64,23 +69,24 @@ impl Condition {
     }
 }
 
-/// Requests of one sender, who gets the reply to the last one.
+/// A sequence of requests forwarded on behalf of one sender, who receives only the reply to the
+/// last one.
 #[derive(Clone, Debug)]
 pub(crate) struct ForwardedRequests {
-    /// In the bytes of the protocol.
+    /// The requests, encoded as RESP.
     requests: Vec<u8>,
     pub(super) protocol: Protocol,
     database: Database,
-    /// The user of the client; `None` for requests of this node itself.
+    /// The client's user name, or `None` for this node's internal requests.
     user: Option<Box<[u8]>>,
     pub(super) harm: Harm,
-    /// Lines of the replies to skip before the one for the sender.
+    /// Number of reply lines to skip to reach the reply that the sender receives.
     pub(super) skipped: usize,
     condition: Option<Condition>,
 }
 
 impl ForwardedRequests {
-    /// A request of this node itself, which has all permissions.
+    /// Creates an internal request from this node, which runs with full permissions.
     pub fn of_node(database: Database, harm: Harm, requests: Vec<u8>) -> Self {
         ForwardedRequests {
             requests,
@@ -93,7 +99,7 @@ impl ForwardedRequests {
         }
     }
 
-    /// A request of a client. The other node checks the permissions of its user.
+    /// Creates a request on behalf of a client. The receiving node checks the user's permissions.
     pub fn of_client(
         user: &[u8],
         protocol: Protocol,
@@ -116,12 +122,12 @@ impl ForwardedRequests {
         ForwardedRequests { condition: Some(condition), ..self }
     }
 
-    /// Other requests of the same sender.
+    /// Returns a copy with the same sender and options but different requests.
     pub(super) fn with_requests(&self, requests: Vec<u8>) -> Self {
         ForwardedRequests { requests, ..self.clone() }
     }
 
-    /// Puts other requests first. The reply to each one must be a single line.
+    /// Prepends the `earlier` requests, each of which must have a single-line reply.
     pub fn after(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let last = std::mem::take(&mut self.requests);
         for request in earlier {
@@ -148,7 +154,7 @@ impl ForwardedRequests {
 ///                                             with flag 2      with flag 1          with flag 4
 /// ```
 ///
-/// The node's own requests have no user, and those about database 0 name no database.
+/// The user is omitted for a node's internal requests, and the database is omitted if it is 0.
 pub(super) fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
     let ForwardedRequests { database, user, condition, .. } = forwarded;
     let has_database = *database != Database::FIRST;

@@ -21,20 +21,20 @@ const GARBLED: &[u8] =
 #[derive(Debug)]
 pub(crate) struct Part {
     pub shard: ShardId,
-    /// Their places among all keys of the command.
+    /// The positions of this shard's keys among all keys of the command.
     pub places: Vec<usize>,
 }
 
 /// How the replies of several shards are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Joining {
-    /// The sum of counts.
+    /// Add up the integer replies.
     Sum,
-    /// Lists with a value for each key, in the order of the keys.
+    /// Merge the array replies into one array with a value per key, in the original key order.
     List,
 }
 
-/// Asks all leaders at once.
+/// Sends each part of a command to its leader concurrently, and combines the replies.
 pub(crate) async fn gather(
     server: Arc<Server>,
     forwarded: Vec<(ForwardedRequests, Part)>,
@@ -59,8 +59,8 @@ pub(crate) async fn gather(
             if !writes {
                 return reply;
             }
-            // Wait for all: the other nodes have executed their parts. An unknown outcome takes
-            // precedence.
+            // Keep waiting after an error, because the other nodes still execute their parts of the
+            // write. An unknown outcome takes precedence over other errors.
             if refused.is_none() || ErrorKind::of_reply(&reply) == Some(ErrorKind::OutcomeUnknown) {
                 refused = Some(reply);
             }

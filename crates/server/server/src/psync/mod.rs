@@ -1,4 +1,4 @@
-//! The replication protocol of Redis, in both directions.
+//! The Redis replication protocol, with this server as either the primary or the replica.
 
 pub(crate) mod position;
 pub(crate) mod primary;

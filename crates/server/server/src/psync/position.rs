@@ -1,4 +1,5 @@
-//! The place of a single server's data in a stream of replication, and its record in the store.
+//! A standalone server's position in a replication stream, and the record that persists it in the
+//! store.
 //!
 //! ```text
 //!  8de1787ba490483314a4d30f1c628bc5025eb761 1207 3 plain exact
@@ -8,8 +9,9 @@
 //! ```
 //!
 //! # Invariant
-//! - A record allows a partial resynchronization only while it is the newest write of the store. So a
-//!   writer that does not know of it, such as an application of the library, cannot make it untrue.
+//! - The record permits a partial resynchronization only while it is the newest write in the store.
+//!   A writer that is unaware of it, such as an application using the library, therefore
+//!   invalidates it automatically.
 
 use std::sync::Arc;
 
@@ -23,24 +25,25 @@ use aryavarth_topology::reserved::REPLICATION_POSITION as KEY;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub id: Arc<str>,
-    /// Number of bytes of the stream whose writes the data has.
+    /// Number of bytes of the replication stream that have been applied to the dataset.
     pub offset: u64,
-    /// The database that the stream has selected there.
+    /// The database that the stream has selected at this offset.
     pub database: u64,
     /// Whether the source has had a search index.
     pub has_search: bool,
     pub fit: Fit,
 }
 
-/// What the data has besides the writes up to an offset, from the best to the worst.
+/// How closely the dataset matches the replication stream at an offset, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fit {
     Exact,
-    /// A part of a change that takes several batches and can be repeated, such as `FLUSHALL`.
+    /// The dataset also contains part of a change that spans several batches and is safe to repeat,
+    /// such as `FLUSHALL`.
     Begun,
-    /// Other changes. Only a snapshot makes it equal to the source again.
+    /// The dataset has diverged from the source, and only a full snapshot can resynchronize it.
     Diverged,
-    /// No data: it was removed to make room for a snapshot. Clients must wait for that snapshot.
+    /// The dataset was deleted to make room for a snapshot. Clients must wait for that snapshot.
     Emptied,
 }
 
@@ -52,22 +55,22 @@ const FITS: [(Fit, &str); 4] = [
 ];
 
 impl Position {
-    /// A position at which no database is selected yet.
+    /// Creates a position at which the stream has not selected a database yet.
     pub fn new(id: &str, offset: u64) -> Position {
         Position { id: id.into(), offset, database: 0, has_search: false, fit: Fit::Exact }
     }
 
-    /// The position of a replica that has removed its data.
+    /// Returns the position of a replica that has deleted its dataset.
     pub fn emptied() -> Position {
         Position::new(&"0".repeat(40), 0).at_best(Fit::Emptied)
     }
 
-    /// The same position with this fit, unless its own is worse.
+    /// Returns this position with the worse of `fit` and its current fit.
     pub fn at_best(self, fit: Fit) -> Position {
         Position { fit: self.fit.max(fit), ..self }
     }
 
-    /// The position in the store, if there is one.
+    /// Reads the persisted replication position, if there is one.
     pub fn stored(data: &Data) -> Option<Position> {
         let (version, position) = data.read_bookkeeping(KEY, |entry| {
             (entry.version, str::from_utf8(entry.value).ok().and_then(Position::parse))
@@ -76,28 +79,30 @@ impl Position {
         position.map(|it| if is_newest { it } else { it.at_best(Fit::Diverged) })
     }
 
-    /// Whether a store has a position.
+    /// Returns whether `store` contains a replication position.
     pub fn exists_in(store: &KvStore) -> bool {
         let has_key = || store.keyspace(CHANGES.name, Keyspace::ordered())?.contains(KEY);
         ChangeStream::exists_in(store) && has_key().unwrap_or(false)
     }
 
-    /// Adds the record to a batch. The store must have [its keyspace](Data::open_bookkeeping).
+    /// Adds the position record to a batch. The [bookkeeping keyspace](Data::open_bookkeeping) must
+    /// already exist.
     pub fn add_to(&self, batch: &mut WriteBatch) {
         batch.in_keyspace(CHANGES.number).set(KEY, self.text());
     }
 
-    /// A batch with only the record.
+    /// Returns a batch that contains only the position record.
     pub fn batch(&self) -> WriteBatch {
         let mut batch = WriteBatch::new();
         self.add_to(&mut batch);
         batch
     }
 
-    /// Removes the record before clients write. `SWAPDB` and expiry change the data without a write.
+    /// Deletes the position record before clients may write. This is necessary because `SWAPDB` and
+    /// expiry change the data without a write that would invalidate the record.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     pub fn remove(data: &Data) -> CommandResult {
         let mut batch = WriteBatch::new();
         Position::add_removal(&mut batch);

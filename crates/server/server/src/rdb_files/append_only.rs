@@ -1,4 +1,5 @@
-//! The append-only files for a Redis. They have all data, or their manifest says that they do not.
+//! Maintains append-only files for Redis. Either they contain all the data, or their manifest marks
+//! them as outdated.
 //!
 //! ```text
 //!  outdated: Redis refuses a line of the manifest ─ `BGREWRITEAOF`, graceful shutdown ─▶ a new base
@@ -6,8 +7,8 @@
 //!      └───────────────────── a start; the server no longer appends ─────────────────────────┘
 //! ```
 //!
-//! Each piece that the server appends begins with an annotation, `#aryavarth:LENGTH`, which Redis skips.
-//! So a start can see whether a Redis has appended to the file, too.
+//! Each chunk that the server appends begins with the annotation `#aryavarth:LENGTH`, which Redis
+//! skips. This lets the server detect at startup whether Redis has also appended to the file.
 
 #![allow(
     clippy::disallowed_methods,
@@ -31,7 +32,7 @@ pub(crate) struct AppendOnly<'c> {
     config: &'c Config,
     folder: PathBuf,
     manifest: PathBuf,
-    /// Earlier releases have one file, and no manifest.
+    /// Path of the single append-only file used before Redis 7, which had no manifest.
     before_redis_7: PathBuf,
 }
 
@@ -51,14 +52,15 @@ impl<'c> AppendOnly<'c> {
         self.manifest.exists() || self.before_redis_7.exists()
     }
 
-    /// The files besides the manifest.
+    /// Returns the paths of the append-only files, excluding the manifest.
     pub(super) fn files(&self) -> Vec<PathBuf> {
         let mut files = self.files_in_folder().unwrap_or_default();
         files.extend(Some(self.before_redis_7.clone()).filter(|file| file.is_file()));
         files
     }
 
-    /// The folder may also have the files of other servers.
+    /// Lists this server's files in the append-only directory, which may also contain other
+    /// servers' files.
     fn files_in_folder(&self) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
@@ -86,7 +88,7 @@ impl<'c> AppendOnly<'c> {
         }
     }
 
-    /// Makes a Redis refuse the files.
+    /// Marks the files as outdated, so that Redis refuses to load them.
     pub fn mark_outdated(&self) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         sync_directory(&self.folder)?;
@@ -99,7 +101,8 @@ impl<'c> AppendOnly<'c> {
         Ok(())
     }
 
-    /// Begins the files that will replace the present ones. One renewal runs at a time.
+    /// Starts a new set of files that will replace the current ones. Only one rewrite may run at a
+    /// time.
     pub fn renew(self) -> io::Result<(Renewal<'c>, Appended)> {
         fs::create_dir_all(&self.folder)?;
         sync_directory(&self.folder)?;
@@ -110,7 +113,8 @@ impl<'c> AppendOnly<'c> {
     }
 }
 
-/// New files under temporary names, which are removed unless they are finished.
+/// New append-only files under temporary names, which are deleted on drop unless the rewrite has
+/// finished.
 pub(crate) struct Renewal<'c> {
     all: AppendOnly<'c>,
     base: PathBuf,
@@ -118,7 +122,7 @@ pub(crate) struct Renewal<'c> {
 }
 
 impl Renewal<'_> {
-    /// Where the caller must write and sync an RDB file.
+    /// Returns the path at which the caller must write and sync the base RDB file.
     pub fn base(&self) -> &Path {
         &self.base
     }
@@ -134,7 +138,7 @@ impl Renewal<'_> {
             let name = all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?;
             replace(&keep(config, &old)?.join(name), &all.read_manifest()?.replace(OUTDATED, ""))?;
         }
-        // Redis appends to a file that exists, so no number is used twice.
+        // Never reuse a file number, because Redis would append to an existing file.
         let number = |file: &PathBuf| file.to_str()?.rsplit('.').nth(2)?.parse::<u64>().ok();
         let next = old.iter().filter_map(number).max().unwrap_or(0).saturating_add(1);
         let [base, later] =
@@ -158,12 +162,12 @@ impl Renewal<'_> {
 
 impl Drop for Renewal<'_> {
     fn drop(&mut self) {
-        // After `finish`, they do not exist.
+        // The temporary files no longer exist if `finish` succeeded.
         let _ = (fs::remove_file(&self.base), fs::remove_file(&self.later));
     }
 }
 
-/// The file with the commands after a base.
+/// The incremental append-only file, which holds the commands that follow the base.
 pub(crate) struct Appended {
     file: File,
     length: u64,
@@ -186,8 +190,8 @@ impl Appended {
     }
 }
 
-/// Whether only this program has written the commands of a file. A crash may have cut the last piece, or
-/// left zeros.
+/// Returns whether all commands in a file were written by this program. A last chunk that a crash
+/// has truncated or zero-filled is tolerated.
 pub(super) fn is_appended_here(path: &Path) -> bool {
     let walk = || -> io::Result<bool> {
         let mut file = BufReader::new(File::open(path)?);

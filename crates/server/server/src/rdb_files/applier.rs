@@ -1,4 +1,4 @@
-//! Runs the commands of a Redis on this server, many at once.
+//! Applies commands from a Redis file or replication stream to this server in pipelined batches.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,7 +17,8 @@ use super::own_connection::{OwnConnection, connect_to_self};
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
-/// Codes of errors that say nothing about the command: a full disk, a change of leadership and the like.
+/// Codes of transient errors, which are caused by the server's state (such as a full disk or a
+/// leadership change) rather than by the command.
 const PASSING: [ErrorKind; 11] = [
     ErrorKind::Busy,
     ErrorKind::ClusterDown,
@@ -32,38 +33,40 @@ const PASSING: [ErrorKind; 11] = [
     ErrorKind::OutcomeUnknown,
 ];
 
-/// A command that the server has refused.
+/// A replayed command that the server has rejected.
 pub(crate) struct Refused {
-    /// Where it is in the file or stream.
+    /// The command's offset in its file or stream.
     pub offset: u64,
     pub error: String,
 }
 
 impl Refused {
-    /// Whether the command would be refused again.
+    /// Returns whether the command would be rejected again if it were retried.
     pub fn is_lasting(&self) -> bool {
         is_lasting(ErrorKind::of_cause(&self.error))
     }
 }
 
-/// Whether a command would get this error again.
+/// Returns whether an error is permanent, so that retrying the command would not help.
 pub(crate) fn is_lasting(error: ErrorKind) -> bool {
     !PASSING.contains(&error)
 }
 
-/// Where commands are applied.
+/// A target to which batches of commands are applied.
 pub(crate) trait Destination {
-    /// Sends commands. `offsets` says where each is in its file or stream.
+    /// Sends a batch of commands. `offsets` gives the offset of each one in its file or stream.
     ///
     /// # Errors
-    /// If it is unknown which of them were applied.
+    /// Fails if it is unknown which commands were applied.
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
 
-    /// Waits until at most `in_flight` batches are not applied. Returns the commands that were refused.
+    /// Waits until at most `in_flight` batches remain unapplied, and returns the commands that were
+    /// rejected.
     fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
 }
 
-/// This server, or the replicated server that it leads.
+/// A destination that applies commands to this server, which may be the leader of a replicated
+/// server.
 struct ThisServer {
     connection: OwnConnection,
     /// The offsets of the batches whose replies were not read yet.
@@ -91,20 +94,20 @@ impl Destination for ThisServer {
 pub(crate) struct Applier<'d> {
     destination: Box<dyn Destination + 'd>,
     batch: Vec<u8>,
-    /// Where each command of the batch is.
+    /// The source offset of each command in the batch.
     offsets: Vec<u64>,
 }
 
 impl<'d> Applier<'d> {
-    /// Applies commands on this server.
+    /// Creates an applier that runs commands on this server.
     ///
     /// # Errors
-    /// If there are too many open files.
+    /// Fails if the process has too many open files.
     pub fn open(workers: &Workers) -> io::Result<Applier<'d>> {
         Applier::open_in(workers, Database::FIRST)
     }
 
-    /// As [`open`](Applier::open), beginning in another database.
+    /// Like [`open`](Applier::open), but starts with `database` selected.
     pub fn open_in(workers: &Workers, database: Database) -> io::Result<Applier<'d>> {
         let connection = connect_to_self(workers, database)?;
         Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
@@ -119,10 +122,10 @@ impl<'d> Applier<'d> {
         self.offsets.push(offset);
     }
 
-    /// Adds the commands that `read` appends. It returns their number.
+    /// Lets `read` append encoded commands to the batch. `read` must return how many it appended.
     ///
     /// # Errors
-    /// That of `read`, which then must append nothing.
+    /// Returns the error from `read`, which must append nothing when it fails.
     pub fn add_packed<E>(
         &mut self,
         offset: u64,
@@ -133,24 +136,24 @@ impl<'d> Applier<'d> {
         Ok(count)
     }
 
-    /// Drops the commands that were not sent, and waits for the others.
+    /// Discards the unsent commands and waits for those in flight.
     pub fn abandon(&mut self) {
-        // Their outcome no longer matters.
+        // The outcome of the in-flight commands no longer matters.
         let _ = self.destination.refusals(0);
         self.batch.clear();
         self.offsets.clear();
     }
 
-    /// Whether the batch is long enough to be sent.
+    /// Returns whether the batch is large enough to be sent.
     pub fn is_full(&self) -> bool {
         self.batch.len() >= BATCH
     }
 
-    /// Sends the batch, and reads replies until at most `in_flight` batches have none. Returns the commands that
-    /// were refused.
+    /// Sends the batch and reads replies until at most `in_flight` batches are outstanding. Returns
+    /// the commands that were rejected.
     ///
     /// # Errors
-    /// If it is unknown which commands were applied.
+    /// Fails if it is unknown which commands were applied.
     pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
         if !self.batch.is_empty() {
             let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
@@ -161,15 +164,16 @@ impl<'d> Applier<'d> {
     }
 }
 
-/// Creates files without a name beside the store, for the entries of long streams.
+/// Returns a function that creates anonymous temporary files in `directory`, for spooling the
+/// entries of large streams.
 pub(crate) fn spools_in(directory: PathBuf) -> impl Fn() -> io::Result<File> + Send {
     move || tempfile::tempfile_in(&directory)
 }
 
-/// The commands that add a part of an RDB file.
+/// Converts an item of an RDB file into the commands that recreate it.
 ///
 /// # Errors
-/// What is wrong with the value.
+/// Returns a description of the problem if the item cannot be loaded.
 pub(crate) fn commands_for(item: Item) -> Result<Vec<Command>, String> {
     contain("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
 }
@@ -179,7 +183,7 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
         Item::More(piece) => return append(*piece),
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
-        // Old releases of Redis have saved empty collections, which Redis skips as well.
+        // Skip the empty collections saved by old Redis versions, as Redis itself does.
         Item::Entry(entry) if entry.value == rdb::Value::Invalid(Defect::Empty) => {
             return Ok(Vec::new());
         }
@@ -239,7 +243,7 @@ fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
     Err(format!("the {} {problem}", named(key)))
 }
 
-/// The error in a reply, which may be that of a transaction.
+/// Returns the first error in a reply, including errors nested in a transaction's reply.
 pub(crate) fn first_error(reply: &Value) -> Option<String> {
     match reply {
         Value::Error(error) => Some(error.to_string()),
@@ -260,7 +264,8 @@ mod tests {
     const COUNT: u64 = 2500;
     const DEADLINE: u64 = 4_102_444_800_000;
 
-    /// The commands for a file with one expiring key, whose value is far too long for its reader.
+    /// Returns the commands that load a file with one expiring key, whose value exceeds the
+    /// reader's length limit.
     fn commands_of(object: &Object) -> Vec<Vec<Vec<u8>>> {
         let payload = rdb::encode_exactly(object);
         // A payload ends with a version and a checksum.
@@ -294,7 +299,7 @@ mod tests {
             last_id: id(7),
             entries_read: Some(7),
             consumers: vec![rdb::Consumer { name: b"c".to_vec(), seen_at: 5, active_at: Some(4) }],
-            // Its entry is deleted.
+            // This pending ID refers to an entry that has been deleted.
             pending: vec![rdb::Pending { id: id(0), consumer: 0, delivered_at: 3, deliveries: 2 }],
         }];
         let commands = commands_of(&Object::Stream(rdb::Stream {

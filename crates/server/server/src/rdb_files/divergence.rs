@@ -1,5 +1,5 @@
-//! Finds out at a start what has happened to the files of Redis since the store last saw them, and
-//! carries out the [verdict](super::verdict).
+//! Determines at startup how the Redis data files have changed since the store last saw them, and
+//! carries out the resulting [verdict](super::verdict).
 
 #![allow(
     clippy::disallowed_methods,
@@ -29,27 +29,32 @@ use super::save::dump_path;
 use super::verdict::{Files, Role, Store, Verdict, decide};
 use super::{earlier_store, instances};
 
-/// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.
+/// Name of the file in which older builds, which predate [`KnownFiles`], recorded fingerprints of
+/// the Redis data files.
 pub(super) const SEEN: &str = "redis-files-seen";
 
-/// What a start does with the store that it finds.
+/// What happens to the existing store at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Served,
-    /// The files replace it, and it moves to another folder.
+    /// The Redis files replace the store, which is moved to another folder.
     Kept,
-    /// The files replace it, and it has no data of its own, or the operator wants no replaced data.
+    /// The Redis files replace the store, which is deleted because it has no unique data or because
+    /// `keep-replaced-data` is `no`.
     Discarded,
 }
 
-/// Leaves the store with which the server continues in `segments`, or none if files are to be loaded.
+/// Arranges the directory so that `segments` holds the store to serve, or is absent if the Redis
+/// files are to be loaded.
 ///
 /// # Errors
-/// If the directory cannot be changed, or the operator must choose. The text says how.
+/// Fails if the directory cannot be modified, or if the operator must choose which data to use. The
+/// message explains how.
 pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     let directory = &config.dir;
     earlier_store::recover(directory)?;
-    // If the directory cannot be read, opening the store says why. An interrupted load begins again.
+    // An unreadable directory is reported later, when the store is opened. An interrupted load
+    // simply starts over.
     let Ok(present) = KvStore::folder(&OsDisk::new(), directory) else { return Ok(()) };
     if directory.join(MARK).exists() || is_replaced_node(config) {
         return end_handover(directory);
@@ -64,7 +69,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
         Some(folder) => judge(config, sources, role, folder)?,
         None => Fate::Served,
     };
-    // Another server may run here.
+    // Lock the directory before changing it, because another server may be running in it.
     let lock = || KvStore::lock_directory(directory, &Options::default()).map_err(io::Error::other);
     if own != present {
         let _lock = lock()?;
@@ -85,15 +90,16 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     }
 }
 
-/// Whether the server is a node that the others are about to fill, after its store was moved aside.
-/// The files are those of that store.
+/// Returns whether this is a node whose store was moved aside and that will receive its data from
+/// the other nodes. Any Redis files then belong to the old store.
 pub(crate) fn is_replaced_node(config: &Config) -> bool {
     config.cluster == Switch::Yes
         && !config.dir.join(MARK).exists()
         && is_being_replaced(&DataDir::new(&config.dir))
 }
 
-/// Decides on the store in `folder`. A refusal is an error.
+/// Decides what to do with the store in `folder`. Returns an error if the server must refuse to
+/// start.
 fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::Result<Fate> {
     let mut known = KnownFiles::read_in(&config.dir, folder.to_owned())?;
     recognise(config, &mut known)?;
@@ -114,7 +120,8 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
             );
             Ok(Fate::Served)
         }
-        // The folder of a converted KVS1 store may also have the logs of other programs.
+        // The folder of a converted KVS1 store cannot be moved, because it may also contain other
+        // programs' logs.
         Verdict::Load if instances::can_move(folder) => {
             if inspection.has_no_own_data()? {
                 return Ok(Fate::Discarded);
@@ -184,7 +191,8 @@ fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
     )
 }
 
-/// Adds the files that were renamed, or that a client has received from the last server.
+/// Adds to `known` the files that were merely renamed, or that a client downloaded from the
+/// previous server process.
 fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
     for file in files_with_data(config) {
         if known.relation(&file).is_none() {
@@ -196,7 +204,7 @@ fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
     known.note_if_just_sent(&dump_path(config))
 }
 
-/// Whether a file is of the kind that `appendonly` chooses.
+/// Returns whether a file is of the kind that the `appendonly` setting selects.
 fn is_chosen(config: &Config, choice: Choice, file: &Path) -> bool {
     match choice {
         Choice::Rdb => file == dump_path(config),
@@ -205,7 +213,7 @@ fn is_chosen(config: &Config, choice: Choice, file: &Path) -> bool {
     }
 }
 
-/// What only an open store can say.
+/// Properties that can be determined only by opening the store.
 #[derive(Clone, Copy)]
 struct Facts {
     id: u64,
@@ -219,14 +227,15 @@ struct Inspection<'a> {
     role: Role,
     folder: &'a Path,
     known: KnownFiles,
-    /// The fingerprint of the file that had all data at the last stop.
+    /// The fingerprint of the file that contained all data at the last shutdown.
     saved: Option<String>,
-    /// Read at most once, as that takes as long as a start.
+    /// The store's properties, cached because reading them takes as long as a full startup.
     facts: Option<Option<Facts>>,
 }
 
 impl Inspection<'_> {
-    /// The state of the files, and those that have changed.
+    /// Classifies the state of the Redis files, and returns it with the paths of those that have
+    /// changed.
     fn files(&mut self) -> io::Result<(Files, Vec<PathBuf>)> {
         let config = self.config;
         let dump = dump_path(self.config);
@@ -250,7 +259,7 @@ impl Inspection<'_> {
             Choice::AppendOnly if self.known.names().last() == Some(&names) => {
                 Some(append_only.manifest().to_owned())
             }
-            // Without `appendonly`, the last server has left its data in the RDB file.
+            // Without `appendonly`, the previous server left its data in the RDB file.
             Choice::Rdb | Choice::AppendOnly => {
                 (self.known.expects(&dump) && !all.contains(&dump)).then_some(dump)
             }
@@ -273,10 +282,11 @@ impl Inspection<'_> {
         let was_passed_over = choice != Choice::Open && self.role == Role::Single;
         match self.known.relation(file) {
             Some(Relation::Ignored) if was_passed_over => return Ok(Files::Unclear),
-            // The store has the same data.
+            // This file was saved at shutdown, so it holds the same data as the store.
             Some(_) if self.saved.as_ref() == Some(&content) => return Ok(Files::Unchanged),
             Some(_) if !self.known.is_rewritten(file) => return Ok(Files::Unchanged),
-            // Only an operator of Redis expects that such a file replaces later writes.
+            // Only someone who runs the server as Redis would expect a re-copied file to override
+            // later writes.
             Some(_) if choice == Choice::Open && self.role == Role::Single => {
                 return Ok(Files::Unclear);
             }
@@ -290,7 +300,7 @@ impl Inspection<'_> {
         let Header { sequence: Some(sequence), store, .. } = Header::of(file) else {
             return Ok(Files::OfRedis);
         };
-        // A build with that file wrote no id into its RDB files.
+        // Older builds, which left the `SEEN` file, wrote no store ID into their RDB files.
         let is_same = |facts: &Facts| store.map_or(seen.is_some(), |id| id == facts.id);
         Ok(match self.facts()?.filter(is_same) {
             None => Files::OfAnotherStore,
@@ -315,7 +325,8 @@ impl Inspection<'_> {
     fn fate_of_replaced(&self, state: Files) -> io::Result<Fate> {
         let config = self.config;
         let files = self.files_to_load();
-        // A file that was only written again may be an accident, such as `touch`.
+        // Keep the store if a file was only rewritten with the same content, which may be an
+        // accident such as `touch`.
         if config.keep_replaced_data == Switch::No && state != Files::Rewritten {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);
@@ -330,7 +341,8 @@ impl Inspection<'_> {
         files_to_load(self.config, self.sources, &self.config.dir).unwrap_or_default()
     }
 
-    /// Whether the present files have the content of those from which the store was created.
+    /// Returns whether the current files have the same content as those from which the store was
+    /// created.
     fn are_files_origin(&self) -> bool {
         let is_same = |origin: &Origin| {
             digest(&self.files_to_load()).is_ok_and(|content| content == origin.digest)
@@ -338,16 +350,17 @@ impl Inspection<'_> {
         self.known.origin().is_some_and(is_same)
     }
 
-    /// Whether the store is empty, or was loaded from files with the content of the present ones and
-    /// has not been written since. An entry point that copies the same file at each start leaves it so.
+    /// Returns whether the store is empty, or was loaded from files identical to the current ones
+    /// and has not been written since. This is typical when an entrypoint script copies the same
+    /// file at every startup.
     fn has_no_own_data(&mut self) -> io::Result<bool> {
         let Some(facts) = self.facts()? else { return Ok(false) };
         let is_unchanged = self.known.origin().is_some_and(|it| it.sequence == facts.last.0);
         Ok(facts.is_empty || is_unchanged && self.are_files_origin())
     }
 
-    /// `None` if the store waits for its turn, or is unreadable, which is a usual reason to put a
-    /// backup back.
+    /// Opens the store to read its properties. Returns `None` if it is parked in a waiting folder
+    /// or is unreadable, which is a common reason for restoring a backup.
     fn facts(&mut self) -> io::Result<Option<Facts>> {
         if self.facts.is_none() && !instances::is_waiting(self.folder) {
             let options = Options::default().access(StoreAccess::ReadOnly);
@@ -365,7 +378,8 @@ impl Inspection<'_> {
     }
 }
 
-/// Notes that the server continues beside the present files, of which it has just read `loaded`.
+/// Records the current Redis files as known to the store. `loaded` lists those that were just
+/// loaded.
 pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf]) {
     let files = files_with_data(config);
     let dump = dump_path(config);

@@ -1,5 +1,5 @@
-//! All data of one moment, read from a snapshot of the store while clients write. `SAVE`, replicas and
-//! backups get their keys here.
+//! A point-in-time view of all data, read from a snapshot while clients continue to write. `SAVE`,
+//! replicas and backups all read their keys through it.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -25,57 +25,60 @@ const LOADING: CommandError =
 
 pub(crate) struct Dump {
     reader: Reader,
-    /// `SWAPDB` changes these pairs later.
+    /// The mapping from databases to keyspaces at the time of the dump, which a later `SWAPDB` may
+    /// change.
     pub databases: Vec<(Database, Keyspace)>,
     pub catalog: Vec<catalog::Entry>,
-    /// The last write that the dump has.
+    /// Sequence number of the last write included in the dump.
     pub sequence: Sequence,
-    /// The mark of its RDB file.
+    /// The header that identifies the store and its state in the RDB file.
     pub header: Header,
-    /// What the reader reads with [`Basis::Copy`].
+    /// The copy of the store that is read with [`Basis::Copy`].
     copy: Option<KvStore>,
 }
 
-/// What a dump reads.
+/// The source from which a dump reads its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// Costs nothing at first, but ends if it takes too long or too much is written meanwhile.
+    /// A snapshot, which is free to create but is invalidated if it lives too long or too much is
+    /// written concurrently.
     Snapshot,
-    /// A [copy of the store](super::store_copy), which has no such limits.
+    /// A [copy of the store](super::store_copy), which is not subject to a snapshot's time and size
+    /// limits.
     Copy,
 }
 
-/// Whether a dump has failed because its snapshot exceeded a limit.
+/// Returns whether a dump failed because its snapshot exceeded a limit.
 pub(crate) fn has_snapshot_ended(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::SnapshotEnded))
 }
 
-/// What [`Dump::write_rdb`] has written.
+/// A summary of what [`Dump::write_rdb`] has written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written {
     pub keys: u64,
-    /// Number of fields whose deadline the format cannot represent.
+    /// Number of hash fields whose expiration the format cannot represent.
     pub lost_field_deadlines: u64,
-    /// Number of streams whose idempotent producers it cannot represent.
+    /// Number of streams whose idempotent producers the format cannot represent.
     pub lost_producers: u64,
 }
 
-/// Counts of what not every Redis can keep.
+/// Counts the uses of features that not every Redis version supports.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Survey {
-    /// Hash fields with a deadline.
+    /// Number of hash fields that have an expiration time.
     pub field_deadlines: u64,
     pub module_values: u64,
-    /// Streams with idempotent producers.
+    /// Number of streams that have idempotent producers.
     pub producers: u64,
 }
 
 impl Dump {
-    /// The present moment of the keys of some queues, with all acknowledged writes, and what `observe`
-    /// returns at that moment. Writers wait until those in flight are committed.
+    /// Takes a snapshot that includes all acknowledged writes to the given queues, and calls
+    /// `observe` atomically with it. New writes are blocked until those in flight have committed.
     ///
     /// # Errors
-    /// While the server loads, or if a shard has pending writes and no majority.
+    /// Fails while the server is loading, or if a shard has pending writes and no quorum.
     pub fn begin<T>(
         server: &Server,
         queue_ids: QueueIds,
@@ -86,7 +89,8 @@ impl Dump {
             if server.loading.is_active() {
                 return Err(LOADING);
             }
-            // First, as it may switch on the feed, which gets all later changes of the libraries.
+            // Call `observe` before reading the catalog, because it may enable the feed, which must
+            // see all later library changes.
             let observed = observe();
             let keyspace =
                 |database| (database, server.data.databases().keyspace(database).clone());
@@ -104,7 +108,8 @@ impl Dump {
         take().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// As [`begin`](Dump::begin). With [`Basis::Copy`], writers also wait until the files are linked.
+    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`Basis::Copy`], writes are
+    /// also blocked while the store's files are hard-linked.
     pub fn begin_on<T>(
         server: &Server,
         queue_ids: QueueIds,
@@ -143,7 +148,7 @@ impl Dump {
         Ok(keys)
     }
 
-    /// Each key of clients in these slots, once.
+    /// Iterates over the user keys in `slots`, yielding each exactly once.
     pub fn keys<'d>(
         &'d self,
         keyspace: &Keyspace,
@@ -152,7 +157,8 @@ impl Dump {
         self.reader.keys(keyspace, slots)
     }
 
-    /// Reads all keys, and calls `proceed` before each.
+    /// Scans all keys to count the uses of version-dependent features. `proceed` is called before
+    /// each key and can cancel the scan.
     pub fn survey(&self, mut proceed: impl FnMut() -> io::Result<()>) -> io::Result<Survey> {
         let mut survey = Survey::default();
         for entry in self.databases.iter().flat_map(|(_, it)| self.reader.entries(it)) {
@@ -180,7 +186,8 @@ impl Dump {
         writer.catalog(&self.catalog)?;
         for (database, keyspace) in &self.databases {
             for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {
-                // The reader may have fewer databases, so empty ones are left out.
+                // Omit empty databases, because the server that loads the file may be configured
+                // with fewer.
                 if number == 0 {
                     writer.database(database.0.into(), self.reader.count(keyspace)?)?;
                 }

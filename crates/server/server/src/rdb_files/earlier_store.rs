@@ -1,4 +1,4 @@
-//! The store that has made room for the load of files that were put back.
+//! Manages the previous store while restored Redis files are loaded in its place.
 //!
 //! ```text
 //!  segments ─ a load begins ─▶ segments-during-load ─ it succeeds ─▶ segments-before-redis-TIME
@@ -7,10 +7,11 @@
 //!   └─ it is not needed any more ─▶ segments-discarded ─▶ removed
 //! ```
 //!
-//! The name of the folder is the only state, so the next start can finish each step.
+//! The folder name is the only state, so the next startup can complete any interrupted step.
 //!
-//! A kept store may have the only copy of some writes, so the server never removes it. Instead, it
-//! refuses to replace another store once there are [`MAX_KEPT`], or if the volume has no room.
+//! A preserved store may hold the only copy of some writes, so the server never deletes it.
+//! Instead, it refuses to replace another store once [`MAX_KEPT`] are preserved, or if the volume
+//! has no room.
 
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these folders")]
 
@@ -27,12 +28,12 @@ use super::{instances, space};
 
 pub(super) const DURING_LOAD: &str = "segments-during-load";
 pub(super) const DISCARDED: &str = "segments-discarded";
-/// The start of the name of each kept store.
+/// The folder name prefix of a store that was preserved after being replaced.
 pub(super) const KEPT: &str = "segments-before-redis-";
-/// Maximum number of kept stores in a directory.
+/// Maximum number of replaced stores to preserve in one directory.
 const MAX_KEPT: usize = 3;
 
-/// Returns the folders of the kept stores, the oldest first.
+/// Returns the folders of the preserved stores, oldest first.
 fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -45,8 +46,8 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Fails with the ways out if no further store may be kept, or if a load that needs at least `needed`
-/// bytes cannot fit beside the present store.
+/// Checks that another store may be preserved, and that a load of at least `needed` bytes fits
+/// alongside the current one. The error message lists the operator's options.
 pub(super) fn check_room(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);
@@ -72,7 +73,8 @@ pub(super) fn check_room(directory: &Path, store: &Path, needed: u64) -> io::Res
     )))
 }
 
-/// Returns sentences for an operator on the free space, and on the kept stores that take some of it.
+/// Describes the free space, and the preserved stores that could be deleted, for use in an error
+/// message.
 pub(super) fn describe_space(directory: &Path) -> String {
     let free = format!("The volume has {} free", space::mebibytes(space::free_space(directory)));
     match kept_stores(directory).unwrap_or_default().as_slice() {
@@ -86,7 +88,7 @@ fn removal_command(folders: &[PathBuf]) -> String {
     format!("rm -r {}", quoted.join(" "))
 }
 
-/// Removes the store, whose data exists elsewhere, or is not wanted by the operator.
+/// Deletes the store. Its data must either exist elsewhere or be unwanted by the operator.
 pub(super) fn discard(directory: &Path) -> io::Result<()> {
     end_handover(directory)?;
     rename(directory, SEGMENTS, DISCARDED)?;
@@ -104,7 +106,8 @@ pub(super) fn move_aside(directory: &Path) -> io::Result<()> {
     rename(directory, SEGMENTS, DURING_LOAD)
 }
 
-/// Called after a failed load, when its store and its mark are gone.
+/// Restores the previous store after a failed load. The incomplete store and the load marker must
+/// already have been removed.
 pub(super) fn move_back(directory: &Path) -> io::Result<()> {
     if !directory.join(DURING_LOAD).exists() {
         return Ok(());
@@ -112,7 +115,8 @@ pub(super) fn move_back(directory: &Path) -> io::Result<()> {
     rename(directory, DURING_LOAD, SEGMENTS)
 }
 
-/// Called after a successful load, or if there is nothing to load. The operator removes the folder.
+/// Archives the previous store after a successful load, or when there is nothing to load. Deleting
+/// the folder is left to the operator.
 pub(super) fn retire(directory: &Path) -> io::Result<()> {
     if !directory.join(DURING_LOAD).exists() {
         return Ok(());
@@ -129,14 +133,14 @@ pub(super) fn retire(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Undoes a load, or completes a removal, that an earlier start has left unfinished.
+/// Rolls back a load, or completes a deletion, that an earlier startup left unfinished.
 pub(super) fn recover(directory: &Path) -> io::Result<()> {
     if directory.join(DISCARDED).exists() {
         remove_discarded(directory)?;
     }
     let mark = directory.join(MARK);
     let is_aside = directory.join(DURING_LOAD).exists();
-    // The load may be that of another server.
+    // The interrupted load may belong to another server that shares this directory.
     if mark.exists() && (is_aside || instances::is_any_waiting(directory)) {
         let left = Mark::left_at(&mark).map_err(io::Error::other)?;
         left.map_or(Ok(()), |mark| mark.abandon()).map_err(io::Error::other)

@@ -1,4 +1,4 @@
-//! Finds the data that a Redis left in the directory of the server.
+//! Finds the data files that Redis left in the server's directory.
 
 #![allow(
     clippy::disallowed_methods,
@@ -21,18 +21,19 @@ use super::load::LoadError;
 use super::own_files::is_of_redis;
 use super::{earlier_store, instances};
 
-/// Its presence means that a load has begun and not ended.
+/// Name of the marker file that exists while a load is unfinished.
 pub(super) const MARK: &str = "loading-redis-data";
-/// The content of the mark, for people who find it.
+/// The content of the marker file, which explains it to anyone who finds it.
 const EXPLANATION: &str = "A server is loading the data of a Redis from this directory, or was interrupted. The next \
                            start begins again with an empty store, and removes this file at the end.\n";
 
-/// The kind of files that `appendonly` chooses.
+/// The kind of data files that the `appendonly` setting selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Rdb,
     AppendOnly,
-    /// It is not set, and the server was not started as a Redis, whose default is `no`.
+    /// No preference: `appendonly` is unset, and the server was not invoked as Redis, where it
+    /// would default to `no`.
     Open,
 }
 
@@ -46,28 +47,29 @@ impl Choice {
     }
 }
 
-/// Files to load, in this order.
+/// The Redis data files to load, in order, together with the load marker.
 pub(crate) struct Found {
     pub files: Vec<PathBuf>,
     pub mark: Mark,
 }
 
 impl Found {
-    /// The length of all files.
+    /// Returns the total size of the files in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
     }
 }
 
-/// The mark of a load that has not ended. Locked, so that a second server does not begin again meanwhile.
+/// The marker file of an unfinished load. It is locked so that a second server cannot restart the
+/// load concurrently.
 pub(crate) struct Mark {
     path: PathBuf,
-    /// Has the lock.
+    /// The open marker file, which holds the lock.
     file: File,
 }
 
 impl Mark {
-    /// Creates the mark on the disk, or takes over that of an interrupted load.
+    /// Creates the marker file, or takes over the one left by an interrupted load.
     pub(super) fn set(path: &Path) -> Result<Mark, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let options =
@@ -75,8 +77,8 @@ impl Mark {
         Mark::lock(path, options.map_err(failed)?)
     }
 
-    /// Takes over the mark of an interrupted load. `None` if there is none, also if another server has
-    /// just completed its load: its store must not be removed.
+    /// Takes over the marker of an interrupted load. Returns `None` if there is none, including
+    /// when another server has just completed its load, whose store must not be deleted.
     pub(super) fn left_at(path: &Path) -> Result<Option<Mark>, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let mark = match File::options().read(true).write(true).open(path) {
@@ -93,7 +95,7 @@ impl Mark {
             let path = path.parent().unwrap_or(path).to_owned();
             return Err(LoadError::Locked { path });
         }
-        // A crash may have left a part of the text, or zeros.
+        // Accept a marker whose text was truncated or zero-filled by a crash.
         let mut start = [0; 16];
         file.read_at(&mut start, 0).map_err(failed)?;
         if start.iter().zip(EXPLANATION.bytes()).any(|(found, own)| ![0, own].contains(found)) {
@@ -108,32 +110,34 @@ impl Mark {
         &self.path
     }
 
-    /// Removes the incomplete store after a failed load, so that the directory is as it was before.
+    /// Deletes the incomplete store after a failed load, restoring the directory to its previous
+    /// state.
     ///
     /// # Errors
-    /// [`LoadError`]. The next start tries again.
+    /// Returns a [`LoadError`] if the cleanup fails. The next startup then tries again.
     pub fn abandon(&self) -> Result<(), LoadError> {
         let path = self.path();
         let directory = path.parent().unwrap_or(path);
         remove_store(directory)?;
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
-        // First, as a start that finds the mark removes the store.
+        // Remove the marker before moving the old store back, because a server that finds the
+        // marker at startup deletes the store.
         self.clear().map_err(failed)?;
         earlier_store::move_back(directory).map_err(failed)
     }
 
-    /// Removes the mark from the disk. From then on, the store is the data.
+    /// Deletes the marker file, after which the store is the authoritative copy of the data.
     pub fn clear(&self) -> io::Result<()> {
         fs::remove_file(&self.path)?;
         sync_directory(&self.path)
     }
 }
 
-/// Finds the data to load: at the first start, or if an earlier load was interrupted. Then the store is removed,
-/// and the mark is set.
+/// Finds the files to load on the first startup or after an interrupted load. Deletes any
+/// incomplete store, and sets the load marker if there is something to load.
 ///
 /// # Errors
-/// [`LoadError`].
+/// Returns a [`LoadError`] if the files or the marker cannot be used.
 pub(crate) fn find(
     config: &Config,
     sources: &Sources,
@@ -146,7 +150,7 @@ pub(crate) fn find(
         tracing::warn!("an earlier load of Redis data was interrupted: starting over");
         remove_store(directory)?;
     } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
-        // If the directory cannot be read, opening the store says why.
+        // If the directory is unreadable, the error is reported when the store is opened.
         return Ok(None);
     }
     let files = files_to_load(config, sources, directory)?;
@@ -160,7 +164,8 @@ pub(crate) fn find(
     }
 }
 
-/// If there are an RDB file and an append-only file, `appendonly` chooses between them, as in Redis.
+/// Returns the files to load. If both RDB and append-only files exist, `appendonly` chooses between
+/// them, as in Redis.
 pub(super) fn files_to_load(
     config: &Config,
     sources: &Sources,
@@ -171,14 +176,15 @@ pub(super) fn files_to_load(
     if choice == Choice::Rdb && rdb_file.is_file() {
         return Ok(vec![rdb_file]);
     }
-    // Without its own kind, a Redis starts empty. This server takes the other kind, unless another
-    // server may have written it, as `BGREWRITEAOF` does without `appendonly`.
+    // Redis starts empty if the selected kind of file is missing. This server falls back to the
+    // other kind, unless another server may have written it, as `BGREWRITEAOF` does even without
+    // `appendonly`.
     if choice == Choice::Rdb && instances::is_any_waiting(&config.dir) {
         return Ok(Vec::new());
     }
     let append_only = append_only(config, directory)?;
     let is_taken = choice == Choice::AppendOnly && instances::is_rdb_file_taken(config);
-    // A Redis without `appendonly` has continued after a shutdown of this server.
+    // Prefer the RDB file if Redis has run without `appendonly` since this server shut down.
     let is_newer = choice == Choice::Open
         && is_of_redis(&rdb_file)
         && !append_only.iter().any(|file| is_of_redis(file));
@@ -186,11 +192,12 @@ pub(super) fn files_to_load(
     Ok(if loads_rdb_file { vec![rdb_file] } else { append_only })
 }
 
-/// Removes the store that an interrupted load has created, but no files of another program.
+/// Deletes the store created by an interrupted load, leaving other programs' files alone.
 fn remove_store(directory: &Path) -> Result<(), LoadError> {
     let failed = |source| LoadError::Io { path: directory.join(SEGMENTS), source };
     match KvStore::folder(&OsDisk::new(), directory) {
-        // A load creates its store there. An older store may have another folder.
+        // A load always creates its store in `segments`, whereas an older store may be in another
+        // folder.
         Ok(Some(folder)) if folder.ends_with(SEGMENTS) => {
             fs::remove_dir_all(folder).map_err(failed)
         }
@@ -199,7 +206,7 @@ fn remove_store(directory: &Path) -> Result<(), LoadError> {
     }
 }
 
-/// The files of the append-only log; empty if there is none.
+/// Returns the append-only files in load order, or an empty list if there are none.
 fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
     let folder = directory.join(config.appenddirname.as_str());
     let name = config.appendfilename.as_str();
@@ -215,7 +222,7 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
             Ok(if files.iter().all(is_empty) { Vec::new() } else { files })
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Releases before 7.0.
+            // Redis versions before 7.0 use a single file without a manifest.
             let file = directory.join(name);
             let has_data = fs::metadata(&file).is_ok_and(|file| file.is_file() && file.len() > 0);
             Ok(if has_data { vec![file] } else { Vec::new() })
@@ -224,7 +231,7 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
     }
 }
 
-/// Makes the names in the directory of `file` durable.
+/// Syncs the directory that contains `file`, making its entries durable.
 pub(super) fn sync_directory(file: &Path) -> io::Result<()> {
     File::open(file.parent().unwrap_or(Path::new(".")))?.sync_all()
 }

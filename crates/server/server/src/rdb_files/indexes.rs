@@ -1,4 +1,4 @@
-//! Creates and drops the search indexes of a Redis, for its files and for its replication stream.
+//! Creates and drops search indexes while loading Redis files or applying a replication stream.
 
 use aryavarth_indexer::Definition;
 use aryavarth_keyspace::error::CommandError;
@@ -8,20 +8,24 @@ use aryavarth_write_path::Commands;
 
 use crate::server::Server;
 
-/// The command that creates an index. It is checked here, as a refusal would not name the index.
+/// Returns the command that creates an index. The definition is validated here because the server's
+/// error reply would not name the index.
 pub(super) fn command(index: &IndexEntry) -> Result<Command, String> {
     let named = |why| format!("the search index \"{}\": {why}", index.name.escape_ascii());
     Definition::of_entry(index).map(|_| index.command(IfExists::Replace)).map_err(named)
 }
 
-/// A flush of any database drops all indexes of a Redis, and its commands do not say so.
+/// Detects the flushes that drop search indexes. In Redis, flushing any database drops all indexes
+/// without an explicit command in the stream.
 pub(crate) struct Flushes {
-    /// Whether the source has had an index. Other sources keep the libraries that are definitions here.
+    /// Whether the source has ever had a search index. A source without search stores index
+    /// definitions as libraries, which survive a flush.
     pub has_search: bool,
 }
 
 impl Flushes {
-    /// `None` unless a command or a transaction drops the indexes. Otherwise those that it creates afterwards.
+    /// If a command or transaction drops all indexes, returns the names of those that it creates
+    /// afterwards. Otherwise returns `None`.
     pub fn find(&mut self, packed: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut created: Option<Vec<Vec<u8>>> = None;
         Commands::each(packed, |words, _| {
@@ -36,7 +40,7 @@ impl Flushes {
     }
 }
 
-/// Completes a flush that [`Flushes`] has found.
+/// Drops all indexes except `kept`, completing a flush detected by [`Flushes`].
 pub(crate) fn drop_indexes_but(server: &Server, kept: &[Vec<u8>]) -> Result<(), CommandError> {
     server.catalog.change(&server.data, &server.primary, |catalog| {
         catalog.indexes.retain(|name, _| kept.contains(name));

@@ -1,12 +1,13 @@
-//! Servers with different names for their files that use one directory in turn. As in Redis, each has
-//! its own data.
+//! Lets servers with different data file names take turns using one directory. As in Redis, each
+//! has its own data, so a store is parked in a waiting folder while another server runs.
 //!
 //! ```text
 //!  segments ─ a server with other names starts ─▶ segments-waiting-N ─ its own server starts ─▶ segments
 //! ```
 //!
-//! The list of known files in each store has the names. So a start finds its store after a crash at any
-//! point: in `segments`, in a waiting folder, or nowhere.
+//! Each store records its file names in its list of known files. After a crash at any point, a
+//! server can therefore tell whether its store is in `segments`, is in a waiting folder, or does
+//! not exist.
 
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these folders")]
 
@@ -34,7 +35,8 @@ fn append_only_name(config: &Config) -> String {
     format!("{}/{}", config.appenddirname.as_str(), config.appendfilename.as_str())
 }
 
-/// Whether the last server of a store had the names with which a Redis with `config` finds its data.
+/// Returns whether a store's last server used the same file names that Redis would load under
+/// `config`.
 fn has_same_names(config: &Config, known: &KnownFiles) -> bool {
     let now = names(config);
     known.names().iter().any(|then| match (&then.append_only, &now.append_only) {
@@ -43,9 +45,9 @@ fn has_same_names(config: &Config, known: &KnownFiles) -> bool {
     })
 }
 
-/// Whether a file that a Redis with `config` would load is one of the store under a new name.
+/// Returns whether any file that Redis would load under `config` is a renamed file of this store.
 fn has_renamed_file(config: &Config, sources: &Sources, known: &mut KnownFiles) -> bool {
-    // After a crash, the manifest is marked as outdated.
+    // Fall back to all files with data, because the manifest is marked as outdated after a crash.
     let files = files_to_load(config, sources, &config.dir);
     let files = files.unwrap_or_else(|_| files_with_data(config));
     let is_own = |file: &PathBuf| {
@@ -54,10 +56,11 @@ fn has_renamed_file(config: &Config, sources: &Sources, known: &mut KnownFiles) 
     files.iter().any(is_own)
 }
 
-/// The folder of the store that belongs to these settings. `present` is the one in use last.
+/// Returns the folder of the store that belongs to these settings. `present` is the most recently
+/// used store.
 ///
 /// # Errors
-/// If the operator may only have changed a name, and would not expect an empty server.
+/// Fails if the operator may only have changed a file name and would not expect an empty server.
 pub(super) fn own_store(
     config: &Config,
     sources: &Sources,
@@ -66,7 +69,7 @@ pub(super) fn own_store(
     let read = |folder: &Path| KnownFiles::read_in(&config.dir, folder.to_owned());
     let last = present.map(|it| read(it).map(|known| (it.to_owned(), known))).transpose()?;
     let mut stores: Vec<_> = last.into_iter().chain(waiting(&config.dir)).collect();
-    // Names first: files of different servers may have the same content.
+    // Match by name before content, because different servers' files may be identical.
     let own = stores.iter().position(|(_, known)| has_same_names(config, known)).or_else(|| {
         stores.iter_mut().position(|(_, known)| has_renamed_file(config, sources, known))
     });
@@ -77,7 +80,8 @@ pub(super) fn own_store(
         return Ok(own.or_else(|| Some(present.to_owned())));
     };
     let is_new_server = Choice::of(config, sources) != Choice::Open || dump_path(config).exists();
-    // A node never gives the directory back.
+    // A new cluster node must not displace an existing store, because it would never release the
+    // directory again.
     let is_meant = own.is_some() || is_new_server && config.cluster == Switch::No;
     if is_meant && can_move(present) {
         return Ok(own);
@@ -91,7 +95,7 @@ pub(super) fn own_store(
     )))
 }
 
-/// The stores that wait for their servers.
+/// Returns the stores that are parked until their own servers start again.
 fn waiting(directory: &Path) -> impl Iterator<Item = (PathBuf, KnownFiles)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let folders = entries.map(|entry| entry.path()).filter(|path| is_waiting(path));
@@ -110,24 +114,25 @@ pub(super) fn can_move(folder: &Path) -> bool {
     folder.ends_with(SEGMENTS) || is_waiting(folder)
 }
 
-/// Whether the append-only files of these settings belong to a waiting store.
+/// Returns whether the configured append-only files belong to another server's parked store.
 pub(super) fn is_append_only_taken(config: &Config) -> bool {
     let name = Some(append_only_name(config));
     waiting(&config.dir).any(|(_, known)| known.names().iter().any(|it| it.append_only == name))
 }
 
-/// The same for the RDB file.
+/// Returns whether the configured RDB file belongs to another server's parked store.
 pub(super) fn is_rdb_file_taken(config: &Config) -> bool {
     waiting(&config.dir).any(|(_, known)| known.expects(&dump_path(config)))
 }
 
-/// Lets the `present` store wait, and puts the waiting store `own` in its place.
+/// Parks the `present` store, and moves the parked store `own` into its place.
 pub(super) fn exchange(
     directory: &Path,
     present: Option<&Path>,
     own: Option<&Path>,
 ) -> io::Result<()> {
-    // Without its note, a store only counts as unsaved.
+    // The handover note moves with its store. Losing it is safe, because the store then merely
+    // counts as unsaved.
     let move_note = |from: &Path, to: &Path| match from.join(HANDOVER).exists() {
         true => rename(&from.join(HANDOVER), &to.join(HANDOVER)),
         false => Ok(()),

@@ -1,5 +1,5 @@
-//! Loads the files of a Redis, by commands: `RESTORE` for the keys of an RDB file, and those of an append-only file
-//! as they are.
+//! Loads Redis data files by running commands. The keys of an RDB file become `RESTORE` commands,
+//! and an append-only file is replayed as is.
 
 #![allow(
     clippy::disallowed_methods,
@@ -29,12 +29,13 @@ use super::save::{check_running, dump_path};
 use super::{own_files, space};
 use crate::server::Server;
 
-/// Number of batches on their way.
+/// Maximum number of command batches in flight during a load.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// Seconds between two lines of the log.
+/// Interval between progress messages in the log, in seconds.
 const REPORT_INTERVAL: u64 = 5;
 
-/// Why the data of a Redis cannot be loaded. Each text says what the operator can do.
+/// An error that prevents Redis data files from being loaded. Each message tells the operator what
+/// to do.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
@@ -59,13 +60,15 @@ pub enum LoadError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Never start empty beside old data: the operator decides.
+/// The options offered after a load error. The server never starts empty next to old data unless
+/// the operator chooses to.
 const WAYS_OUT: &str = "to load what can be read, start once with the variable ARYAVARTH_SKIP_UNREADABLE=yes; to start \
                         without this file, move it to another directory";
-/// Maximum number of log lines about what was skipped.
+/// Maximum number of skipped items that are logged individually.
 const MOST_REPORTED: u64 = 100;
 
-/// After most errors, the keys in the rest of the file cannot be counted. So it is never skipped.
+/// Returns advice for an RDB error. After most errors the remaining keys cannot be counted, so
+/// skipping the rest of the file is not offered.
 fn ways_out(error: &RdbError) -> &'static str {
     match error {
         RdbError::Checksum { .. } => WAYS_OUT,
@@ -76,7 +79,8 @@ fn ways_out(error: &RdbError) -> &'static str {
     }
 }
 
-/// Skipping does not help if the store has no room.
+/// Returns advice for a rejected command. Skipping is not suggested if the store is out of space,
+/// because it would not help.
 fn after_refusal(error: &str) -> &'static str {
     match ErrorKind::of_cause(error) {
         ErrorKind::DiskFull => {
@@ -90,19 +94,19 @@ fn after_refusal(error: &str) -> &'static str {
     }
 }
 
-/// Loads all files, makes the keys durable, and serves clients from then on.
+/// Loads all files, makes the data durable, and then lets clients in.
 ///
 /// # Errors
-/// [`LoadError`]. The server must stop then.
+/// Returns a [`LoadError`] if loading fails, after which the server must shut down.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
-    // If a file cannot be read, the load says why.
+    // Ignore errors here, because the load itself reports an unreadable file.
     let content = digest_while(&found.files, || check_running(&server.data)).ok();
     read_files(server, &found.files)?;
     server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
     let config = server.config.current();
     let sequence = server.data.last_version();
     super::divergence::note_files(&config, server.config.sources(), &found.files);
-    // Without this note, the next load keeps the store, which is always safe.
+    // If the origin cannot be recorded, the next load preserves the store, which is always safe.
     let _ = own_files::update_list(&config, |known| {
         known.set_origin(content.map(|digest| Origin { digest, sequence: sequence.0 }));
         Ok(())
@@ -110,7 +114,8 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     if found.files == [dump_path(&config)] {
         server.checkpoints.set_saved(sequence, 0);
     }
-    // Before clients can write: otherwise the next start would remove their writes.
+    // Remove the marker before clients can write. Otherwise the next startup would discard their
+    // writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
     if let Err(error) = super::earlier_store::retire(&config.dir) {
         tracing::warn!(%error, "failed to rename the earlier store: the next startup will retry");
@@ -121,8 +126,8 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     Ok(())
 }
 
-/// Reads the RDB parts of these files to their end, without storing anything. A store must not be
-/// removed for a file that is truncated or corrupt.
+/// Verifies that the RDB parts of these files can be read to the end, without storing anything.
+/// This prevents a store from being deleted in favor of a truncated or corrupt file.
 pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), LoadError> {
     for path in files {
         let file = File::open(path).map_err(|source| wrong(path, source))?;
@@ -193,7 +198,7 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
     LoadError::Io { path: path.to_owned(), source }
 }
 
-/// Adds to the reason for a refusal how much else of the RDB file would be lost.
+/// Appends to `reason` the number of further items in the RDB file that cannot be loaded either.
 fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
     let items = std::iter::from_fn(|| reader.read().ok().flatten());
     match items.map(commands_for).filter(Result::is_err).count() {
@@ -207,19 +212,20 @@ struct Loader<'s> {
     flushes: Flushes,
     applier: Applier<'static>,
     keys: RecentKeys,
-    /// That of the store.
+    /// The store's directory, in which temporary spool files are created.
     directory: PathBuf,
-    /// The current file.
+    /// Path of the file that is being loaded.
     path: PathBuf,
-    /// Length of the files before it.
+    /// Total size of the files already loaded, in bytes.
     before: u64,
-    /// When the progress was logged last, in seconds of the monotonic clock.
+    /// When progress was last logged, in seconds on the monotonic clock.
     reported: u64,
-    /// Whether to go on after an error. Otherwise the first one ends the load.
+    /// Whether to skip unreadable data. Otherwise the first error aborts the load.
     skips: bool,
     /// Number of keys, commands and other data that were skipped.
     skipped: u64,
-    /// Whether the current file has the name of the RDB file. An empty one would be a valid append-only file.
+    /// Whether the current file must be parsed as RDB because of its name. An empty RDB file would
+    /// otherwise pass as a valid append-only file.
     must_be_rdb: bool,
     /// Whether the last command of the current file may be incomplete.
     may_be_truncated: bool,
@@ -233,7 +239,7 @@ impl Loader<'_> {
         let length = file.metadata().map_err(failed)?.len();
         let mut file = BufReader::with_capacity(1 << 20, file);
         if self.must_be_rdb {
-            // Redis, too, ignores what follows its end.
+            // Ignore any bytes after the end of the RDB data, as Redis does.
             self.rdb_file(file)?;
         } else if is_rdb_file(file.fill_buf().map_err(failed)?) {
             let (rest, offset) = self.rdb_file(file)?;
@@ -246,7 +252,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Loads an RDB file. Returns what follows it in the file.
+    /// Loads RDB data, and returns the rest of the input together with its offset.
     fn rdb_file<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
@@ -296,7 +302,7 @@ impl Loader<'_> {
         self.send_if_full(offset)
     }
 
-    /// Reports `error` and goes on, if the operator has asked for that.
+    /// Logs `error` and continues if `skip-unreadable` is set. Otherwise returns the error.
     fn skip(&mut self, error: LoadError) -> Result<(), LoadError> {
         if !self.skips {
             return Err(error);
@@ -339,9 +345,11 @@ impl Loader<'_> {
                     break;
                 }
                 Err(error) => {
-                    // An earlier command may have been refused.
+                    // Flush first, so that the rejection of an earlier command is reported before
+                    // this error.
                     self.flush(0)?;
-                    // It is not known where the next command begins.
+                    // This error cannot be skipped, because the start of the next command is
+                    // unknown.
                     return Err(LoadError::Commands { path: self.path.clone(), error });
                 }
             }
@@ -383,7 +391,8 @@ impl Loader<'_> {
     }
 }
 
-/// Maximum memory for one value, command or transaction of a file or a source, in bytes.
+/// Returns the maximum memory in bytes for one value, command or transaction read from a file or a
+/// replication source.
 pub(crate) fn memory_for_input() -> u64 {
     aryavarth_keyspace::memory::memory_for_input(usable_memory())
 }

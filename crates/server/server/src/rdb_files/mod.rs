@@ -1,20 +1,23 @@
-//! Files of Redis in the directory of the server: what a Redis left there is loaded at the first start, and
-//! `SAVE` and `BGSAVE` write `dump.rdb`, with which a Redis can continue.
+//! Interoperability with Redis data files in the server's directory. Files left by Redis are loaded
+//! on the first startup, and `SAVE` and `BGSAVE` write a `dump.rdb` from which Redis can take over
+//! again.
 //!
 //! ```text
 //!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─▶ own connection ─▶ a worker ─▶ write path
 //!            dump.rdb, a client ◀─ save ◀─ dump: a snapshot of the store
 //! ```
 //!
-//! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
+//! Loading and saving both process one key at a time, so the files may be larger than memory and no
+//! client is blocked.
 //!
 //! Invariants:
-//! - Files that this store did not write are never lost: `own_files` keeps them before they are replaced,
-//!   unless the operator has set `keep-replaced-data no`.
-//! - After a failed save, no file that lacks writes has the name of the RDB file: see `outdated`.
-//! - If the files that a Redis would load have changed, `verdict` decides: continue, load or refuse.
-//! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
-//!   a start that finds it begins again with an empty store.
+//! - Files that this store did not write are never lost. `own_files` preserves them before they are
+//!   replaced, unless the operator has set `keep-replaced-data no`.
+//! - After a failed save, no stale file remains under the RDB file's name; see `outdated`.
+//! - If the files that Redis would load have changed, `verdict` decides whether to continue with
+//!   the store, load the files, or refuse to start.
+//! - Clients are served only after everything has been loaded. A marker file records that a load is
+//!   in progress, and a server that finds it at startup begins again with an empty store.
 
 mod append_only;
 mod applier;

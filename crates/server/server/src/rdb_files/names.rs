@@ -1,7 +1,7 @@
-//! Keeps the names that clients and settings choose away from the files of the server.
+//! Prevents file names chosen by clients or settings from colliding with the server's own files.
 //!
-//! A client may only choose names that the server never uses: `*.rdb`, and paths below `backups/`. So a
-//! new file of the server needs no entry here to be safe from clients.
+//! Clients may choose only names that the server never uses: `*.rdb`, and paths below `backups/`. A
+//! new server file is therefore safe from clients even if it is not listed here.
 
 #![allow(clippy::disallowed_methods, reason = "these paths are no part of the store")]
 
@@ -17,7 +17,7 @@ use super::{divergence, earlier_store, found, instances, own_files, store_copy};
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";
-/// Marks the directory of a node. Several nodes may share a machine.
+/// The file that identifies a cluster node's directory. Several nodes may share a machine.
 pub(super) const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
@@ -41,7 +41,7 @@ const OWN: [&str; 17] = [
     store_copy::FOLDER,
 ];
 
-/// Refuses settings that give a file of Redis the name of a file of the server.
+/// Rejects settings that would give a Redis data file a name reserved by the server.
 pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
     for (option, name) in [
         ("dbfilename", config.dbfilename.as_str()),
@@ -59,7 +59,7 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks one pair of a `CONFIG SET`.
+/// Validates one name-value pair of `CONFIG SET`, restricting changes to `dbfilename`.
 pub(crate) fn check_change(
     config: &Config,
     client: &Origin,
@@ -75,7 +75,8 @@ pub(crate) fn check_change(
     Err(SetError::Failed { name: String::from_utf8_lossy(name).into_owned(), why: why.to_owned() })
 }
 
-/// The directory for `BGSAVE TO`, without symbolic links. Blocks.
+/// Validates the target directory of `BGSAVE TO`, and returns it with symbolic links resolved. This
+/// performs blocking I/O.
 pub(crate) fn target_of_copy(
     config: &Config,
     client: &Origin,
@@ -89,7 +90,7 @@ pub(crate) fn target_of_copy(
         let backups = backups.display();
         Err(CommandError::new(format!("ERR {why}: choose a directory below {backups}")))
     };
-    // Compares prefixes, to protect the temporary files beside these paths, too.
+    // Compare prefixes rather than whole paths, to also protect the temporary files next to them.
     let is_taken = |path: PathBuf| {
         target.as_os_str().as_encoded_bytes().starts_with(path.as_os_str().as_encoded_bytes())
     };
@@ -111,7 +112,8 @@ pub(crate) fn target_of_copy(
     }
 }
 
-/// The absolute form of a path whose end may not exist yet. `None` if that end has `..`.
+/// Canonicalizes a path whose last components may not exist yet. Returns `None` if those components
+/// include `..`.
 fn resolve(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let (existing, mut real) =

@@ -1,15 +1,17 @@
-//! The RDB file that a save should have replaced.
+//! Handles a stale RDB file that a save should have replaced.
 //!
-//! Backup scripts copy `dump.rdb` without asking whether the last save succeeded, and a Redis loads it
-//! without asking either. So a file that lacks writes loses its name when a save fails. It also loses
-//! it before the save at shutdown, because a service manager may kill the process during that save.
+//! Backup scripts copy `dump.rdb`, and Redis loads it, without checking whether the last save
+//! succeeded. A file that is missing writes is therefore renamed when a save fails. It is also
+//! renamed before the save at shutdown, because a service manager may kill the process during that
+//! save.
 //!
 //! ```text
 //!  dump.rdb ─ a save fails ─▶ dump.rdb.outdated ─ a save succeeds ─▶ removed, or in `redis-originals/`
 //! ```
 //!
-//! A rename needs no free space, and the name is the only state. The next start therefore knows that
-//! the server has moved the file, even if the volume was too full to update the list of known files.
+//! A rename needs no free space, and the name is the only state. The next startup therefore knows
+//! that the server moved the file, even if the volume was too full to update the list of known
+//! files.
 //!
 //! The caller must have begun a save, so that no other thread replaces the file concurrently. A
 //! transient store never uses this module, because its RDB file is the only data that it keeps.
@@ -34,10 +36,10 @@ use super::found::sync_directory;
 use super::own_files;
 use super::save::dump_path;
 
-/// The start of the note that takes the place of a file whose space was needed.
+/// The first line of the placeholder that replaces an RDB file deleted to free up space.
 const PLACEHOLDER: &str = "The previous RDB file was removed to make room for the next one.\n";
 
-/// Whether `file` is only the note that [`PreviousFile::reclaim`] leaves.
+/// Returns whether `file` is just the placeholder left by [`PreviousFile::reclaim`].
 pub(super) fn is_placeholder(file: &Path) -> bool {
     let mut start = [0; PLACEHOLDER.len()];
     let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0));
@@ -49,7 +51,7 @@ pub(super) fn outdated_path(config: &Config) -> PathBuf {
     outdated_path_of(&dump_path(config))
 }
 
-/// The RDB file of one store, under either of its names.
+/// A store's previous RDB file, under either its regular or its `.outdated` name.
 pub(super) struct PreviousFile<'c> {
     config: &'c Config,
     store_id: u64,
@@ -68,7 +70,7 @@ impl<'c> PreviousFile<'c> {
         if self.in_place.is_file() { &self.in_place } else { &self.outdated }
     }
 
-    /// Renames the file, so that it cannot be mistaken for the data.
+    /// Renames the file to its `.outdated` name, so that it cannot be mistaken for current data.
     pub fn set_aside(&self) -> io::Result<()> {
         if !self.in_place.is_file() {
             return Ok(());
@@ -85,7 +87,7 @@ impl<'c> PreviousFile<'c> {
         Ok(())
     }
 
-    /// Removes the file that was set aside. One that another program or store wrote is kept in
+    /// Deletes the `.outdated` file. If another program or store wrote it, it is first preserved in
     /// `redis-originals/`.
     pub fn remove_outdated(&self) -> io::Result<()> {
         if !self.outdated.is_file() {
@@ -100,8 +102,9 @@ impl<'c> PreviousFile<'c> {
         Ok(())
     }
 
-    /// Frees the space of the file. A short note takes the outdated name, so that a start after a crash
-    /// still knows why the RDB file is missing, and whether the files came from Redis or from Valkey.
+    /// Deletes the file to free its space. A short placeholder takes the `.outdated` name, so that
+    /// after a crash the server still knows why the RDB file is missing, and whether the files came
+    /// from Redis or Valkey.
     pub fn reclaim(&self) -> io::Result<()> {
         let lineage = own_files::lineage(self.config);
         let (name, mark) = Header { lineage, ..Header::new(self.store_id, Sequence(0)) }.setting();
@@ -124,14 +127,16 @@ impl<'c> PreviousFile<'c> {
         self.config.keep_replaced_data == Switch::Yes
     }
 
-    /// Whether `file` is empty or a state of this store, or the operator wants no replaced files.
+    /// Returns whether `file` may be deleted because it is empty, was saved from this store, or
+    /// `keep-replaced-data` is `no`.
     fn is_removable(&self, file: &Path) -> bool {
         !self.keeps_replaced_data()
             || !own_files::has_data(file)
             || Header::of(file).store == Some(self.store_id)
     }
 
-    /// Whether the file under the name `dbfilename` is not the last save, and must be kept.
+    /// Returns whether the file named by `dbfilename` must be preserved because it is not this
+    /// store's last save.
     fn is_backup_of_operator(&self) -> bool {
         let is_last_save = |known: KnownFiles| known.may_overwrite(&self.in_place);
         self.keeps_replaced_data()
@@ -139,7 +144,8 @@ impl<'c> PreviousFile<'c> {
             && !KnownFiles::read(&self.config.dir).is_ok_and(is_last_save)
     }
 
-    /// Notes that the file is gone, because a start would otherwise assume that the operator removed it.
+    /// Records that the file is gone, because the next startup would otherwise assume that the
+    /// operator deleted it.
     fn forget_missing(&self) {
         let noted = own_files::update_list(self.config, |known| {
             known.forget_missing();

@@ -1,4 +1,4 @@
-//! A connection of the server to itself.
+//! A loopback connection through which the server sends commands to itself.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -11,13 +11,13 @@ use aryavarth_connections::net::handle::Message;
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_topology::Database;
 
-/// Sends commands that need no permission, and waits for their replies.
+/// A blocking connection from the server to itself, whose commands bypass permission checks.
 pub type OwnConnection = Connection<UnixStream>;
 
-/// Connects to the worker with the fewest connections.
+/// Opens a loopback connection to the worker with the fewest connections.
 ///
 /// # Errors
-/// If there are too many open files.
+/// Fails if the process has too many open files.
 pub fn connect_to_self(workers: &Workers, database: Database) -> io::Result<OwnConnection> {
     let (ours, theirs) = UnixStream::pair()?;
     theirs.set_nonblocking(true)?;

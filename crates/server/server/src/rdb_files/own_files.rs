@@ -1,8 +1,8 @@
-//! Keeps the list of known files current, and keeps the files that this store did not write.
+//! Maintains the list of known files, and preserves the files that this store did not write.
 //!
-//! Such a file may have what the store lacks, such as values that the load has skipped. So it gets a
-//! second name in `redis-originals/` before it is replaced, unless that folder has an equal file, or
-//! the operator has set `keep-replaced-data no`.
+//! Such a file may contain data that the store lacks, such as values skipped during the load.
+//! Before it is replaced, it is therefore hard-linked into `redis-originals/`, unless that folder
+//! already contains an identical file or the operator has set `keep-replaced-data no`.
 
 #![allow(
     clippy::disallowed_methods,
@@ -32,11 +32,12 @@ use super::{divergence, instances};
 pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If they are changed or removed, \
                              the next start of Aryavarth loads what is there, and keeps its store in another folder.\n";
-/// Saves, rewrites and transfers change the list on their own threads.
+/// Serializes updates to the list of known files, which saves, rewrites and transfers make from
+/// different threads.
 static LIST_LOCK: Mutex<()> = Mutex::new(());
 
-/// Whether a file has data of its own. The commands that this program has appended count as a part of
-/// their base.
+/// Returns whether a file contains data of its own. Commands appended by this program count as part
+/// of their base file instead.
 pub(super) fn has_data(path: &Path) -> bool {
     match fs::metadata(path).map(|file| file.len()) {
         Ok(0) => false,
@@ -49,17 +50,17 @@ fn is_outdated(path: &Path) -> bool {
     fs::read(path).is_ok_and(|text| text == OUTDATED.as_bytes())
 }
 
-/// Whether an RDB file or an append-only file has data that no Aryavarth has saved.
+/// Returns whether an RDB or append-only file contains data that was not written by Aryavarth.
 pub(super) fn is_of_redis(path: &Path) -> bool {
     has_data(path) && Header::of(path).sequence.is_none()
 }
 
-/// Whether this store has written the file.
+/// Returns whether this store wrote the file.
 pub(super) fn is_own(config: &Config, file: &Path) -> bool {
     KnownFiles::read(&config.dir).is_ok_and(|known| known.relation(file) == Some(Relation::Written))
 }
 
-/// The RDB file and the append-only files that exist, without the manifest.
+/// Returns the existing RDB and append-only files, excluding the manifest.
 fn data_files(config: &Config) -> Vec<PathBuf> {
     let mut files = AppendOnly::of(config).files();
     files.push(dump_path(config));
@@ -78,7 +79,7 @@ pub(super) fn lineage(config: &Config) -> Lineage {
     if is_valkey { Lineage::Valkey } else { Lineage::Redis }
 }
 
-/// Changes the list of known files, durably.
+/// Applies `change` to the list of known files and makes the result durable.
 pub(super) fn update_list(
     config: &Config,
     change: impl FnOnce(&mut KnownFiles) -> io::Result<()>,
@@ -89,7 +90,7 @@ pub(super) fn update_list(
     known.write()
 }
 
-/// Gives a complete and synced RDB file of this store the name `target`.
+/// Renames a complete, synced RDB file written by this store to `target`.
 pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
     update_list(config, |known| {
         known.note_if_sent(target)?;
@@ -101,8 +102,8 @@ pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Res
     })
 }
 
-/// Whether the server looks after the append-only files: it does if the operator has asked for them, or
-/// if it has written or loaded them.
+/// Returns whether the server maintains the append-only files, either because the operator enabled
+/// them or because it wrote or loaded them.
 pub(crate) fn keeps_append_only(config: &Config) -> bool {
     if config.given_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
         return true;
@@ -117,14 +118,14 @@ pub(crate) fn keeps_append_only(config: &Config) -> bool {
         && KnownFiles::read(&config.dir).is_ok_and(are_own)
 }
 
-/// Notes that this file has all data of the store.
+/// Writes the handover note, which records that `file` contains all of the store's data.
 pub(super) fn hand_over(config: &Config, file: &Path) -> io::Result<()> {
     let saved = fingerprint(file)?;
     replace(&config.dir.join(HANDOVER), &format!("{HANDOVER_TEXT}{saved}\n"))
 }
 
-/// The fingerprint in that note, if the store in `folder` has left it. An operator may have restored
-/// another store since.
+/// Returns the fingerprint from the handover note, provided that the store in `folder` wrote it. An
+/// operator may have restored a different store since then.
 pub(super) fn handed_over(directory: &Path, folder: &Path, known: &KnownFiles) -> Option<String> {
     let place = if instances::is_waiting(folder) { folder } else { directory };
     let note = fs::read_to_string(place.join(HANDOVER)).ok()?;
@@ -133,8 +134,8 @@ pub(super) fn handed_over(directory: &Path, folder: &Path, known: &KnownFiles) -
         .then(|| saved.to_owned())
 }
 
-/// Notes the present files and their names, and makes a Redis refuse the append-only files. Called before
-/// the first write of a client.
+/// Records the current files and their names, and marks the append-only files as outdated. Must be
+/// called before the first client write.
 pub(crate) fn take_over(config: &Config, sources: &Sources) {
     divergence::note_files(config, sources, &[]);
     if keeps_append_only(config)
@@ -142,7 +143,8 @@ pub(crate) fn take_over(config: &Config, sources: &Sources) {
     {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
     }
-    // Last: with these names, a start expects the manifest.
+    // Record the names last, because once they are recorded, the next startup expects the manifest
+    // to exist.
     let noted = update_list(config, |known| {
         known.begin_with(instances::names(config));
         Ok(())
@@ -152,7 +154,7 @@ pub(crate) fn take_over(config: &Config, sources: &Sources) {
     }
 }
 
-/// Moves all files for a Redis aside, as a node of a sharded cluster would never update them.
+/// Moves all Redis data files aside, because a node of a sharded cluster would never update them.
 pub(crate) fn retire(config: &Config, sources: &Sources) {
     let mut files = data_files(config);
     files.extend(Some(AppendOnly::of(config).manifest().to_owned()).filter(|it| it.is_file()));
@@ -168,8 +170,8 @@ pub(crate) fn retire(config: &Config, sources: &Sources) {
     divergence::note_files(config, sources, &[]);
 }
 
-/// Gives files of the server's directory a second name in a folder of `redis-originals/`, and returns
-/// that folder.
+/// Preserves files by hard-linking them into a subfolder of `redis-originals/`, and returns that
+/// folder.
 pub(super) fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
     let mut named = Vec::new();
     for file in files {
@@ -178,8 +180,8 @@ pub(super) fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
     keep_as(config, &named)
 }
 
-/// Works like [`keep`] for pairs of a file and its name in the folder. If a folder has these files
-/// already, no other is created, so that a file that is put back at each start is kept only once.
+/// Like [`keep`], but takes each file with the name to give it. An existing folder with identical
+/// files is reused, so that a file restored at every startup is preserved only once.
 pub(super) fn keep_as(config: &Config, files: &[(&Path, &Path)]) -> io::Result<PathBuf> {
     let originals = config.dir.join(ORIGINALS);
     let has_all = |folder: &PathBuf| {
@@ -210,6 +212,6 @@ fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
 pub(super) fn copy(file: &Path, target: &Path) -> io::Result<()> {
     let mut copy = create_private(target)?;
     let copied = io::copy(&mut File::open(file)?, &mut copy).and_then(|_| copy.sync_all());
-    // A part of the file would keep a full volume full.
+    // Delete a partial copy, which would otherwise keep the volume full.
     copied.inspect_err(|_| drop(fs::remove_file(target)))
 }

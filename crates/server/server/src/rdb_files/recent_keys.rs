@@ -1,8 +1,8 @@
-//! Connects the commands that the server refuses during the load of an RDB file with their keys.
+//! Maps the commands rejected during an RDB load back to their keys.
 //!
-//! A refusal arrives up to two batches after its command, and has only an offset. This module adds
-//! the name of the key. It also remembers the keys that were loaded in pieces and have lost one of
-//! them, because a load that skips errors must not leave a part of a value behind.
+//! A rejection arrives up to two batches after its command and carries only an offset, so this
+//! module adds the key's name. It also tracks keys that were loaded in pieces and lost one of them,
+//! because a load that skips errors must not leave a partial value behind.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,8 @@ pub(crate) struct RecentKeys {
 }
 
 impl RecentKeys {
-    /// Notes an item whose commands are added with `offset`. No other key or item may use that offset.
+    /// Records an item whose commands are added with `offset`. No other key or item may use that
+    /// offset.
     pub fn note(&mut self, offset: u64, item: &Item) {
         match item {
             Item::Database(number) => self.database = *number,
@@ -47,8 +48,9 @@ impl RecentKeys {
         }
     }
 
-    /// Takes the result of each [`Applier::flush`](super::Applier::flush), with its argument of 0 or 1.
-    /// Adds the key to each lasting error, and drops all but the first of these errors for a key.
+    /// Adds the key name to each permanent error, keeping only the first such error per key. Call
+    /// this with the result of every [`Applier::flush`](super::Applier::flush) and the same
+    /// `in_flight` argument, which must be 0 or 1.
     pub fn explain(&mut self, mut refusals: Vec<Refused>, in_flight: usize) -> Vec<Refused> {
         refusals.retain_mut(|refused| {
             let mut recent = self.in_flight.iter().chain(&self.unsent);
@@ -65,7 +67,8 @@ impl RecentKeys {
         refusals
     }
 
-    /// Returns the commands that delete the incomplete values. All replies must have been explained.
+    /// Returns the commands that delete partly loaded values. All rejections must have been
+    /// processed first.
     pub fn into_removals(self) -> Vec<Command> {
         let incomplete = self.failed.intersection(&self.in_pieces);
         incomplete

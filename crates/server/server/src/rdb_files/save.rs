@@ -1,8 +1,9 @@
-//! Writes `dump.rdb`, beside running writes.
+//! Writes `dump.rdb` while clients continue to write.
 //!
-//! All keys are written as they were when the save began. The file replaces the old one when it is complete
-//! and on the disk. If the volume has no room for both, the old one is removed first, as the store has the
-//! data meanwhile. If the save fails, the old one is [set aside](super::outdated).
+//! The file is a snapshot from the start of the save, and replaces the old file once it is complete
+//! and synced. If the volume has no room for both, the old file is deleted first, which is safe
+//! because the store still holds the data. If the save fails, the old file is
+//! [set aside](super::outdated).
 
 #![allow(
     clippy::disallowed_methods,
@@ -30,11 +31,11 @@ use super::own_files;
 use super::space::{self, BoundedFile};
 use crate::server::Server;
 
-/// What an RDB file has.
+/// The data to include in an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     Everything,
-    /// Only the libraries of functions.
+    /// Include only the function libraries.
     Functions,
 }
 
@@ -45,7 +46,7 @@ pub(crate) enum AtShutdown {
     Continue,
 }
 
-/// Why there is no new RDB file.
+/// An error that prevented a new RDB file from being written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}; {}", path.display(), remedy(source))]
 struct SaveError {
@@ -63,11 +64,12 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Writes a checkpoint and the RDB file, after
+/// Writes a checkpoint and the RDB file. The caller must have called
 /// [`Checkpoints::begin`](crate::rdb_files::state::Checkpoints::begin).
 ///
 /// # Errors
-/// Why the RDB file is missing, or the checkpoint on a server that writes no such file. The log and `INFO` show that, too.
+/// Fails if the RDB file cannot be written or, on a server that writes no RDB file, if the
+/// checkpoint fails. The error also appears in the log and in `INFO`.
 pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     server.checkpoints.clear_request();
     let outcome = match server.data.checkpoint() {
@@ -98,7 +100,8 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     }
 }
 
-/// Sets the RDB file aside, and arranges another attempt. Returns `error` with the fate of the file.
+/// Sets the stale RDB file aside and schedules another save. Returns `error` extended with what
+/// happened to the file.
 fn after_failure(server: &Server, error: CommandError) -> CommandError {
     let config = server.config.current();
     if !config.save.is_empty() {
@@ -125,16 +128,16 @@ pub(super) fn set_aside_if_outdated(server: &Server) -> io::Result<()> {
     Ok(())
 }
 
-/// The path of the RDB file.
+/// Returns the path of the RDB file.
 pub(super) fn dump_path(config: &Config) -> PathBuf {
     config.dir.join(config.dbfilename.as_str())
 }
 
-/// Returns the path under which the RDB file is written.
+/// Returns the temporary path at which a new RDB file is written.
 pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
     let mut unfinished = dump_path(config).into_os_string();
     if server.transience.is_active() {
-        // Other servers may save in the same directory.
+        // Make the name unique, because other transient servers may save in the same directory.
         unfinished.push(format!(".{}", server.instance.run_id));
     }
     unfinished.push(".tmp");
@@ -172,9 +175,10 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         Ok(())
     };
     replace().map_err(|source: io::Error| {
-        // It may not exist.
+        // The temporary file may not have been created.
         let _ = fs::remove_file(&unfinished);
-        // The store ends its snapshots when it needs their space.
+        // Report a full disk as the real cause, because the store invalidates snapshots when it
+        // needs their space.
         let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= Fullness::Tight);
         let source = match is_full && has_snapshot_ended(&source) {
             true => io::Error::new(ErrorKind::StorageFull, "the disk is full"),
@@ -210,7 +214,7 @@ fn make_room(
     previous.reclaim()
 }
 
-/// Fails if the server shuts down.
+/// Returns an error if the server is shutting down.
 pub(crate) fn check_running(data: &Data) -> io::Result<()> {
     match data.shutdown().is_requested() {
         true => Err(io::Error::other("the server is shutting down")),
@@ -218,7 +222,8 @@ pub(crate) fn check_running(data: &Data) -> io::Result<()> {
     }
 }
 
-/// Writes and syncs an RDB file, and calls `proceed` often meanwhile. Returns the number of keys.
+/// Writes and syncs an RDB file, and returns the number of keys. `proceed` is called regularly and
+/// can cancel the write.
 pub(crate) fn write_file(
     config: &Config,
     dump: Dump,
@@ -233,7 +238,7 @@ pub(crate) fn write_file(
 struct NewFile {
     dump: Dump,
     format: Format,
-    /// Seconds since 1970.
+    /// The file's creation time, in seconds since the Unix epoch.
     created: String,
 }
 
@@ -278,7 +283,8 @@ impl NewFile {
     }
 }
 
-/// The oldest format that keeps all data, or the one that the operator has chosen.
+/// Returns the oldest RDB format that preserves all data, or the format that the operator has
+/// configured.
 pub(super) fn format(
     config: &Config,
     dump: &Dump,

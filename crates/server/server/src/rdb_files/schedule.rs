@@ -1,8 +1,8 @@
-//! When the RDB file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
+//! Schedules automatic saves of the RDB file: at the configured save points, after `FLUSHALL`, and
 //! at shutdown.
 //!
-//! A save that is due is never skipped. It reads the keys one after the other, so the size of the memory
-//! does not matter, and if the volume is too small, it fails like any other save.
+//! A save that is due is never skipped. It reads one key at a time, so the amount of memory does
+//! not matter, and if the volume is too small, it fails like any other save.
 
 #![allow(
     clippy::disallowed_methods,
@@ -35,17 +35,18 @@ use super::{instances, own_files};
 use crate::rdb_files::state::{Checkpoints, FinalSave};
 use crate::server::Server;
 
-/// Interval at which the points are checked.
+/// How often the save points are checked.
 const TICK: Duration = Duration::from_millis(250);
 /// After a failed save, the next attempt waits this many times as long as the failed one took, so that
 /// a lasting failure does not keep the disk busy.
 const RETRY_FACTOR: u32 = 10;
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Files that were removed or written again so long before a crash are no request to go back to them.
+/// How often the list of known files is refreshed. A file that was deleted or rewritten at least
+/// this long before a crash is not treated as a request to restore it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A single server that was started as a Redis has its defaults for `save` and `appendonly`. Any server
-/// that has an RDB file, or has set one aside, has that for `save`.
+/// Applies Redis's defaults for `save` and `appendonly` to a standalone server that was invoked as
+/// Redis. Any server with a current or set-aside RDB file also gets the default for `save`.
 pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
     let path = dump_path(config);
     let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
@@ -68,7 +69,7 @@ pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
     }
 }
 
-/// From now on, the server writes RDB files. Must be called before clients are served.
+/// Enables the writing of RDB files. Must be called before clients are served.
 pub(crate) fn prepare(server: &Server) {
     let config = server.config.current();
     let path = dump_path(&config);
@@ -79,14 +80,15 @@ pub(crate) fn prepare(server: &Server) {
         None => server.data.last_version(),
     };
     server.checkpoints.set_saved(saved, 0);
-    // Otherwise a server that restarts often would never reach a point.
+    // Use the file's modification time as the time of the last save. Otherwise a server that
+    // restarts often would never reach a save point.
     let written = path.metadata().and_then(|file| file.modified()).ok();
     let written = written.filter(|_| is_own);
     if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
     if !server.transience.is_active() {
-        // A save that was killed leaves its file, which may take much of the volume.
+        // Delete any temporary file left by a killed save, which may occupy much of the volume.
         let _ = fs::remove_file(unfinished_path(server, &config));
     }
     let outdated = outdated_path(&config);
@@ -101,10 +103,10 @@ pub(crate) fn prepare(server: &Server) {
     server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
 }
 
-/// Starts the thread that saves at the points.
+/// Starts the thread that saves whenever a save point is reached.
 ///
 /// # Errors
-/// If there are too many threads.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
@@ -133,7 +135,8 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Notes what has happened to the files and their names while the server runs.
+/// Updates the list of known files with any changes to the files or their names made while the
+/// server is running.
 pub(crate) fn refresh_list(server: &Server) {
     if server.loading.is_active() || server.transience.is_active() {
         return;
@@ -151,7 +154,8 @@ pub(crate) fn refresh_list(server: &Server) {
     }
 }
 
-/// About how many changes the RDB file lacks. Zero if the server writes none.
+/// Returns the approximate number of changes since the last save, or 0 if the server writes no RDB
+/// file.
 pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     match checkpoints.writes_files() {
         true => checkpoints.unsaved_changes(data),
@@ -159,8 +163,9 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     }
 }
 
-/// Whether `FLUSHALL` and a shutdown write the RDB file. Without `save`, they do so from the first
-/// `SAVE` on: otherwise a copy that is put back would equal the outdated file, and not be noticed.
+/// Returns whether `FLUSHALL` and shutdown write the RDB file. If `save` is unset, they do so after
+/// the first `SAVE`. Otherwise a restored backup would be identical to the stale file and would go
+/// unnoticed.
 fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
     let has_saved =
         || !server.checkpoints.last_succeeded() || own_files::is_own(config, &dump_path(config));
@@ -180,7 +185,8 @@ fn is_due(server: &Server) -> bool {
     reached && !server.loading.is_active() && !server.is_starting()
 }
 
-/// As in Redis, the keys that `FLUSHALL` has removed do not stay in the RDB file.
+/// Rewrites the RDB file after `FLUSHALL` so that, as in Redis, the deleted keys do not remain in
+/// it.
 pub(crate) fn after_flush(server: &Server) {
     let config = server.config.current();
     if server.checkpoints.writes_files()
@@ -189,12 +195,12 @@ pub(crate) fn after_flush(server: &Server) {
         && !server.loading.is_active()
     {
         server.checkpoints.begin_next();
-        // The keys are removed either way. The log and `INFO` show a failure.
+        // The flush succeeds even if the save fails. The failure appears in the log and in `INFO`.
         let _ = save(server, AtShutdown::Abort);
     }
 }
 
-/// Whether this process has saved the RDB file, and nothing has changed since.
+/// Returns whether this process has saved the RDB file and nothing has changed since.
 fn is_file_current(server: &Server, config: &Config) -> bool {
     let dump = dump_path(config);
     server.checkpoints.count() > 0
@@ -203,10 +209,10 @@ fn is_file_current(server: &Server, config: &Config) -> bool {
         && Header::of(&dump).sequence == Some(server.checkpoints.saved())
 }
 
-/// Writes the files with which a Redis continues. No client writes any more.
+/// Writes the final data files from which Redis can take over. Clients must have stopped writing.
 ///
 /// # Errors
-/// Why they are outdated. The store has all data.
+/// Fails if the files could not be brought up to date. The store still contains all data.
 pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     if !server.checkpoints.writes_files() || server.loading.is_active() {
         return Ok(());
@@ -244,7 +250,8 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     let mut outcome = Ok(());
     if is_wanted && !is_current {
         server.checkpoints.begin_next();
-        // This comes first, because a service manager may kill the process during a long save.
+        // Rename the stale file before saving, because a service manager may kill the process
+        // during a long save.
         if let Err(error) = set_aside_if_outdated(server) {
             tracing::warn!(%error, "failed to rename the outdated RDB file");
         }
@@ -265,7 +272,8 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     }
     outcome?;
     match saved {
-        // Otherwise the other nodes may have continued.
+        // A replicated server writes no handover note, because the other nodes may have accepted
+        // further writes.
         Some(file) if config.mode() != Mode::Replicated => {
             own_files::hand_over(&config, &file).map_err(CommandError::because)
         }
@@ -273,8 +281,8 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     }
 }
 
-/// Replaces the append-only files by a base with all data: a copy of `current`, if there is such a file.
-/// Returns the base.
+/// Replaces the append-only files with a single base that contains all data, copying it from
+/// `current` if given. Returns the path of the base.
 fn renew_append_only(
     server: &Server,
     config: &Config,
@@ -282,8 +290,8 @@ fn renew_append_only(
 ) -> io::Result<PathBuf> {
     let (renewal, _) = AppendOnly::of(config).renew()?;
     match current {
-        // With a hard link, `cp` of a backup onto the RDB file would change the base, too.
-        // So a link serves only if the volume has no room for a copy.
+        // Use a hard link only if there is no room for a copy, because copying a backup over the
+        // RDB file would then overwrite the base too.
         Some(file) => own_files::copy(&file, renewal.base())
             .or_else(|error| fs::hard_link(&file, renewal.base()).or(Err(error)))?,
         None => {

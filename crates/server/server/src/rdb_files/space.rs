@@ -1,7 +1,7 @@
-//! The space that the files of Redis need on the volume, which they share with the log.
+//! Checks the space needed by the Redis data files, which share a volume with the log.
 //!
-//! An RDB file is only a copy of the data, so writing it must not make the writes of clients fail.
-//! A save therefore leaves some [`headroom`], and fails before the volume is full.
+//! An RDB file is only a copy of the data, so writing it must not cause client writes to fail. A
+//! save therefore leaves some [`headroom`] and fails before the volume is full.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
@@ -26,12 +26,14 @@ pub(super) fn free_space(directory: &Path) -> u64 {
     within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::at(directory).is_some())
 }
 
-/// Files on a tmpfs take memory, and the kernel kills a process that exceeds its container.
+/// Limits the free space on a tmpfs to the available memory, because the kernel kills a process
+/// that exceeds its container's limit.
 fn within_memory(free: u64, is_on_tmpfs: bool) -> u64 {
     if is_on_tmpfs { free.min(memory_budget::left_for_other_files()) } else { free }
 }
 
-/// Some network and FUSE file systems report no size at all, which must not count as a full volume.
+/// Returns a volume's available bytes. Some network and FUSE file systems report no size at all,
+/// and are treated as unlimited rather than full.
 fn available(volume: rustix::io::Result<StatVfs>) -> u64 {
     match volume {
         Ok(volume) if volume.f_blocks > 0 => volume.f_bavail.saturating_mul(volume.f_frsize),

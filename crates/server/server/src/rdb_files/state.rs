@@ -1,4 +1,4 @@
-//! Checkpoints by `SAVE` and `BGSAVE`: one at a time, with statistics.
+//! Serializes the checkpoints written by `SAVE` and `BGSAVE`, and keeps statistics about them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -7,7 +7,7 @@ use aryavarth_base::clock;
 use aryavarth_keyspace::{Data, bookkeeping};
 use parking_lot::{Condvar, Mutex};
 
-/// Another checkpoint is being written.
+/// The error returned when another checkpoint is already being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
@@ -22,14 +22,15 @@ pub enum FinalSave {
 
 #[derive(Debug, Default)]
 pub struct Checkpoints {
-    /// Whether `SAVE` writes an RDB file: not in a sharded cluster, and not on a simulated disk.
+    /// Whether `SAVE` writes an RDB file. This is `false` in a sharded cluster and on a simulated
+    /// disk.
     pub writes_rdb_file: AtomicBool,
-    /// Seconds since 1970 of the last `SAVE` or `BGSAVE`, or of the start.
+    /// Time of the last `SAVE` or `BGSAVE`, or of startup, in seconds since the Unix epoch.
     pub last_save: AtomicU64,
     final_save: Mutex<FinalSave>,
-    /// The last write of the store that the RDB file has.
+    /// Sequence number of the last write included in the RDB file.
     saved: AtomicU64,
-    /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
+    /// Number of changes since the last save that may have no log record, such as `SWAPDB`.
     unlogged: AtomicU64,
     under_way: Mutex<bool>,
     ended: Condvar,
@@ -38,9 +39,9 @@ pub struct Checkpoints {
     /// Whether a save is due regardless of the save points.
     is_requested: AtomicBool,
     saves: AtomicU64,
-    /// Start of the current checkpoint or of the last one, in milliseconds of the monotonic clock.
+    /// When the current or most recent checkpoint began, in milliseconds on the monotonic clock.
     began: AtomicU64,
-    /// Duration of the last one in milliseconds.
+    /// Duration of the last checkpoint, in milliseconds.
     took: AtomicU64,
 }
 
@@ -70,7 +71,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// The same, after the one that is under way.
+    /// Waits for any checkpoint in progress to finish, then begins a new one.
     pub fn begin_next(&self) {
         let mut under_way = self.under_way.lock();
         self.ended.wait_while(&mut under_way, |under_way| *under_way);
@@ -78,7 +79,8 @@ impl Checkpoints {
         self.note_start();
     }
 
-    /// Waits for the checkpoint that is under way. No other begins until the result is dropped.
+    /// Waits for any checkpoint in progress to finish, and blocks new ones until the returned guard
+    /// is dropped.
     pub fn pause(&self) -> Pause<'_> {
         self.begin_next();
         Pause(self)
@@ -88,7 +90,8 @@ impl Checkpoints {
         self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Ends a checkpoint. An error is the reason that `INFO` and the console show for the failure.
+    /// Finishes a checkpoint. If `outcome` is an error, its text is shown by `INFO` and the
+    /// console.
     pub fn end(&self, outcome: Result<(), String>) {
         let now = clock::monotonic().as_millis() as u64;
         self.took.store(now.saturating_sub(self.began.load(Ordering::Relaxed)), Ordering::Relaxed);
@@ -104,7 +107,7 @@ impl Checkpoints {
         self.ended.notify_one();
     }
 
-    /// Makes a save due now, if the server keeps its RDB file current.
+    /// Requests an immediate save, which happens only if the server keeps its RDB file up to date.
     pub fn request_save(&self) {
         self.is_requested.store(true, Ordering::Relaxed);
     }
@@ -133,18 +136,20 @@ impl Checkpoints {
         self.unlogged.load(Ordering::Relaxed)
     }
 
-    /// The last write that the RDB file has.
+    /// Returns the sequence number of the last write included in the RDB file.
     pub fn saved(&self) -> Sequence {
         Sequence(self.saved.load(Ordering::Relaxed))
     }
 
-    /// The RDB file has the writes up to `sequence`, and this many of the unlogged changes.
+    /// Records that the RDB file includes all writes up to `sequence`, plus `unlogged` changes that
+    /// have no log record.
     pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
         self.saved.store(sequence.0, Ordering::Relaxed);
         self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
     }
 
-    /// Number of changes that the RDB file lacks. That of another store may have a higher sequence.
+    /// Returns the number of changes missing from the RDB file. The absolute difference is used,
+    /// because a file from another store may have a higher sequence number.
     pub fn unsaved_changes(&self, data: &Data) -> u64 {
         let saved = self.saved.load(Ordering::Relaxed);
         let last = data.last_version();
@@ -163,7 +168,7 @@ impl Checkpoints {
         *self.under_way.lock()
     }
 
-    /// Whether the last one succeeded. True if there was none.
+    /// Returns whether the last save succeeded, or `true` if there has been none.
     pub fn last_succeeded(&self) -> bool {
         self.failure.lock().is_none()
     }
@@ -178,12 +183,12 @@ impl Checkpoints {
         *self.failure.lock() = Some(why);
     }
 
-    /// Number of successful ones.
+    /// Returns the number of successful saves.
     pub fn count(&self) -> u64 {
         self.saves.load(Ordering::Relaxed)
     }
 
-    /// Duration of the last one in seconds; `None` if there was none.
+    /// Returns the duration of the last save in seconds, or `None` if no save has succeeded yet.
     pub fn last_seconds(&self) -> Option<u64> {
         (self.count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
     }

@@ -25,10 +25,11 @@ pub(crate) fn warn_if_unmet(server: &Server, config: &Config) {
     }
 }
 
-/// Checks the arguments of a `CONFIG SET`.
+/// Validates the arguments of a `CONFIG SET`.
 ///
 /// # Errors
-/// If they ask for writes to continue, although the disk is full and they will be refused.
+/// Fails if they ask for writes to continue while the disk is full, because those writes would
+/// still be rejected.
 pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
     if !pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(SETTING.as_bytes())) {
         return Ok(());
@@ -47,7 +48,8 @@ pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<
     Ok(())
 }
 
-/// Whether a Redis with these settings would accept writes on a full disk, while this server does not.
+/// Returns whether Redis would accept writes on a full disk under these settings, although this
+/// server does not.
 fn is_unmet(server: &Server, config: &Config) -> bool {
     config.stop_writes_on_bgsave_error == Switch::No
         && config.given_appendonly() != Some(Switch::Yes)

@@ -1,7 +1,7 @@
-//! A copy of the store by hard links, for a dump whose snapshot has exceeded its limits.
+//! Creates a hard-linked copy of the store, for a dump whose snapshot has exceeded its limits.
 //!
-//! The copy keeps all files of its moment, however much is written later, and has its own index in
-//! memory. Its directory is removed as soon as its files are open.
+//! The copy retains all files from the time it was made, however much is written later, and has its
+//! own in-memory index. Its directory is deleted as soon as its files are open.
 #![allow(clippy::disallowed_methods, reason = "it removes a folder that is no part of the store")]
 
 use std::io;
@@ -12,24 +12,24 @@ use aryavarth::{Keyspace, KvStore, Options};
 use aryavarth_keyspace::Data;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The folder in the directory of the store.
+/// Name of the folder that holds the copy, within the store's directory.
 pub(super) const FOLDER: &str = "backup-copy";
 static FOLDER_LOCK: Mutex<()> = Mutex::new(());
 
-/// The right to use the folder.
+/// A guard that grants exclusive use of the copy's folder and deletes it on drop.
 pub(super) struct StoreCopy {
     directory: PathBuf,
     _lock: MutexGuard<'static, ()>,
 }
 
-/// Removes a copy that a crash has left.
+/// Deletes the copy's folder, such as one left behind by a crash.
 pub(crate) fn remove_store_copy(directory: &Path) {
-    // After a failure, the next copy reports that its folder is not empty.
+    // If this fails, the next attempt to copy reports that the folder is not empty.
     let _ = std::fs::remove_dir_all(directory.join(FOLDER));
 }
 
 impl StoreCopy {
-    /// Waits until no other copy is being opened.
+    /// Reserves the folder, waiting until no other copy is being opened.
     pub fn reserve(data: &Data) -> StoreCopy {
         StoreCopy { directory: data.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
     }
@@ -38,7 +38,7 @@ impl StoreCopy {
         data.copy_store(self.directory.join(FOLDER)).map(drop)
     }
 
-    /// Builds the index of the copy, which may take long.
+    /// Opens the copy and builds its index, which may take a long time.
     pub fn open(self) -> io::Result<KvStore> {
         let options = Options::default().snapshot().snapshot_time(Duration::MAX);
         KvStore::open_with(self.directory.join(FOLDER), options).map_err(io::Error::other)
@@ -51,7 +51,7 @@ impl Drop for StoreCopy {
     }
 }
 
-/// The keyspace of a copy that is `keyspace` in the original.
+/// Returns the keyspace of `copy` that corresponds to `keyspace` in the original store.
 pub(super) fn same_keyspace(copy: &KvStore, keyspace: &Keyspace) -> io::Result<Keyspace> {
     let mut all =
         copy.keyspaces().into_iter().filter_map(|it| copy.keyspace(&it.name, it.kind).ok());

@@ -1,10 +1,11 @@
-//! Sends an RDB file to a client, as `redis-cli --rdb` asks for it.
+//! Streams an RDB file to a client, as requested by `redis-cli --rdb`.
 //!
 //! ```text
 //!  a thread: keys ─▶ RDB ─▶ pieces ─▶ channel ─▶ the client's worker: output, as the client reads it
 //! ```
 //!
-//! The channel has room for a few pieces. So a slow client delays only the thread, and nothing is written to disk.
+//! The channel holds only a few chunks, so a slow client delays only the sending thread, and
+//! nothing is written to disk.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -21,26 +22,28 @@ use super::own_files;
 use super::save::{Content, dump_path, format};
 use crate::server::Server;
 
-/// Length of a piece in bytes.
+/// Size of each chunk passed to the client's worker, in bytes.
 const PIECE: usize = 64 << 10;
-/// Number of pieces that the thread prepares ahead.
+/// Number of chunks that the sending thread may prepare in advance.
 const AHEAD: usize = 4;
-/// Seconds within which a client writes the last piece to its file.
+/// Seconds allowed for a client to write the last chunk to its file.
 const WRITE_DELAY: u64 = 5;
-/// Maximum number of transfers at the same time.
+/// Maximum number of concurrent RDB transfers.
 const MAX_TRANSFERS: usize = 8;
 
-/// Begins to send an RDB file between two texts. If that fails later, the second is missing.
+/// Starts sending an RDB file, framed by the strings `before` and `after`. If the transfer fails
+/// later, `after` is not sent.
 ///
 /// # Errors
-/// If there are too many transfers or threads.
+/// Fails if there are too many transfers, or if a thread cannot be spawned.
 pub(crate) fn send(
     server: &Arc<Server>,
     client: &Arc<Client>,
     content: Content,
     [before, after]: [String; 2],
 ) -> io::Result<Transfer> {
-    // Each transfer has a clone.
+    // Each transfer holds a clone of this `Arc`, so its reference count tracks the number of
+    // transfers.
     let guard = Arc::clone(&server.primary.transfers);
     if Arc::strong_count(&guard) > MAX_TRANSFERS + 1 {
         return Err(io::Error::other("too many clients receive an RDB file: try again later"));
@@ -60,7 +63,7 @@ pub(crate) fn send(
     })
 }
 
-/// Returns the number of keys.
+/// Writes a snapshot to `to` in RDB format, and returns the number of keys.
 fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
     let (mut dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
     if content == Content::Functions {
@@ -74,7 +77,8 @@ fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Resu
     Ok(written?.keys)
 }
 
-/// The client may write the file into `dir`. A start must not take it for a backup that was put back.
+/// Records a transfer so that, if the client saves the file into `dir`, the next startup does not
+/// mistake it for a restored backup.
 fn note_transfer(server: &Server, header: Header, until: u64) {
     let config = server.config.current();
     let note = |known: &mut KnownFiles| {
@@ -90,10 +94,10 @@ fn note_transfer(server: &Server, header: Header, until: u64) {
     }
 }
 
-/// Runs `write` on a new thread. The client receives what it writes.
+/// Runs `write` on a new thread and streams its output to the client.
 ///
 /// # Errors
-/// If there are too many threads.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start_transfer(
     server: &Arc<Server>,
     client: &Arc<Client>,
@@ -110,20 +114,20 @@ pub(crate) fn start_transfer(
     Ok(Transfer::new(receiver))
 }
 
-/// Passes bytes to the worker of a client.
+/// A writer that passes bytes in chunks to the worker that serves a client.
 pub(crate) struct Pieces<'s> {
     server: &'s Server,
     client: &'s Client,
-    /// `None` when it is dropped.
+    /// The channel to the worker. It is `None` only while this writer is being dropped.
     pieces: Option<SyncSender<Vec<u8>>>,
     next: Vec<u8>,
 }
 
 impl Pieces<'_> {
-    /// Passes a piece on as it is. All that was written before must be flushed.
+    /// Sends a chunk without buffering it. Any earlier writes must have been flushed.
     ///
     /// # Errors
-    /// If the client has left.
+    /// Fails if the client has disconnected.
     pub fn send(&self, piece: Vec<u8>) -> io::Result<()> {
         let sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
         if !sent {
@@ -156,7 +160,7 @@ impl Write for Pieces<'_> {
 
 impl Drop for Pieces<'_> {
     fn drop(&mut self) {
-        // Before the worker looks.
+        // Close the channel before waking the worker, so that it sees the end of the transfer.
         self.pieces = None;
         self.wake_worker();
     }

@@ -1,15 +1,15 @@
-//! The files of a server that keeps nothing: what it finds at its start, what `SAVE` replaces, and
-//! how its store becomes durable.
+//! File handling for a server without persistence: what it loads at startup, what `SAVE` replaces,
+//! and how its store can later be made durable.
 //!
-//! With `save ""` and `appendonly no`, both given, the first row that matches decides:
+//! When both `save ""` and `appendonly no` are set explicitly, the first matching row applies:
 //!
 //! | server | directory | store |
 //! |---|---|---|
-//! | a node | any | durable: Raft relies on the log of each node |
-//! | single, or a replica | has the store of these file names | that store, as without these settings |
-//! | single, or a replica | has none | transient; it loads the RDB file, and no append-only file |
+//! | a cluster node | any | durable, because Raft relies on each node's log |
+//! | standalone or a replica | contains a store for these file names | the existing store, as if the settings were absent |
+//! | standalone or a replica | contains no such store | transient; loads the RDB file but no append-only files |
 //!
-//! Invariant: a transient store changes the directory only when a client asks for that.
+//! Invariant: a transient store modifies the directory only when a client asks it to.
 
 #![allow(
     clippy::disallowed_methods,
@@ -33,13 +33,15 @@ use super::{instances, own_files};
 use crate::server::Server;
 use crate::transient::{Place, TransientDisk};
 
-/// The garbage of a log is at least one segment, which is too much for a log in memory.
+/// Maximum segment size for an in-memory log. A log holds at least one segment of garbage, so the
+/// usual size would waste too much memory.
 const SEGMENT_SIZE_IN_MEMORY: Bytes = Bytes(4 << 20);
 
-/// The table of this module. Returns the disk for a transient store.
+/// Applies the decision table in the module documentation. Returns the disk for a transient store,
+/// or `None` if the store must be durable.
 ///
 /// # Errors
-/// If another server is creating a store in the directory.
+/// Fails if another server is creating a store in the directory.
 pub(crate) fn choose_disk(
     real: &Arc<dyn Disk>,
     config: &mut Config,
@@ -56,7 +58,8 @@ pub(crate) fn choose_disk(
         return Ok(None);
     }
     if let Some(mark) = Mark::left_at(&directory.join(MARK))? {
-        // The store of an interrupted load has never served a client.
+        // The store left by an interrupted load is safe to delete, because it has never served a
+        // client.
         mark.abandon()?;
     }
     if has_own_store(config, sources) {
@@ -67,7 +70,7 @@ pub(crate) fn choose_disk(
         );
         return Ok(None);
     }
-    // Only a save needs it.
+    // Ignore failures, because the directory is needed only for an explicit save.
     let _ = fs::create_dir_all(directory);
     let place = Place::find(&**real, directory);
     if matches!(place, Place::Memory) {
@@ -76,20 +79,23 @@ pub(crate) fn choose_disk(
     Ok(Some(Arc::new(TransientDisk::new(Arc::clone(real), directory, place))))
 }
 
-/// The store of a server with other file names does not count, as a Redis would not read its files.
+/// Returns whether the directory contains a store for this configuration. A store with other file
+/// names does not count, because Redis would not read its files.
 fn has_own_store(config: &Config, sources: &Sources) -> bool {
     let Ok(present) = KvStore::folder(&OsDisk::new(), &config.dir) else { return true };
     !matches!(instances::own_store(config, sources, present.as_deref()), Ok(None))
         || config.dir.join(DURING_LOAD).exists()
 }
 
-/// A directory that cannot be read may have a store.
+/// Returns whether the directory contains any store. An unreadable directory is assumed to contain
+/// one.
 fn has_store(directory: &Path) -> bool {
     !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
         || directory.join(DURING_LOAD).exists()
 }
 
-/// Makes the server one that keeps nothing, before clients are served. Returns the file to [`load`].
+/// Switches the server to transient mode, and returns the RDB file to [`load`], if any. Must be
+/// called before clients are served.
 pub(crate) fn prepare(server: &Server, disk: Arc<TransientDisk>) -> Option<PathBuf> {
     tracing::warn!(values_in = %disk.place(), "nothing is kept: `save` is empty, and `appendonly` is no");
     server.transience.begin(disk);
@@ -105,10 +111,10 @@ pub(crate) fn prepare(server: &Server, disk: Arc<TransientDisk>) -> Option<PathB
     Some(path)
 }
 
-/// Loads the RDB file, and serves clients from then on.
+/// Loads the RDB file and then lets clients in.
 ///
 /// # Errors
-/// [`LoadError`]. The server must stop then.
+/// Returns a [`LoadError`] if loading fails, after which the server must shut down.
 pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
     let loaded = fingerprint(file).ok();
     if read_files(server, &[file.to_owned()])? == 0 {
@@ -119,8 +125,8 @@ pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// Gives a complete and synced RDB file the name `target`. A file that this server has neither
-/// written nor loaded completely is kept.
+/// Renames a complete, synced RDB file to `target`. An existing file is preserved first unless this
+/// server wrote it or loaded it completely.
 pub(super) fn install(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
     let mut known = server.transience.known_file.lock();
     let config = server.config.current();
@@ -134,14 +140,17 @@ pub(super) fn install(server: &Server, written: &Path, target: &Path) -> io::Res
     sync_directory(target)
 }
 
-/// Moves a transient store into the directory, for the settings `next`. Blocks, while clients go on.
+/// Makes a transient store durable by moving it into the directory, using the settings in `next`.
+/// This blocks the caller, but other clients are still served.
 ///
-/// The mark of a load covers the copy, so a start after a crash removes an incomplete store.
+/// The load marker is set during the copy, so that an incomplete store is deleted at startup after
+/// a crash.
 ///
 /// # Errors
-/// Why the server still keeps nothing.
+/// Fails if the store could not be moved, in which case the server remains transient.
 pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
-    // A save must not see the store change its kind. This also excludes a second call.
+    // Block saves while the store changes from transient to durable. This also prevents concurrent
+    // calls of this function.
     let _no_save = server.checkpoints.pause();
     let Some(disk) = server.transience.disk() else { return Ok(()) };
     if server.loading.is_active() {
@@ -160,7 +169,7 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     if !disk.is_durable()
         && let Err(error) = disk.copy_files(&proceed)
     {
-        // If this fails, the next start removes the rest.
+        // If this cleanup fails, the next startup removes what is left.
         let _ = disk.release_folder().and_then(|()| mark.clear());
         return Err(error);
     }

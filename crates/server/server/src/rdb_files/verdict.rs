@@ -1,63 +1,74 @@
-//! Decides at a start whether the store or the files of Redis beside it have the data.
+//! Decides at startup whether to serve the store or to load the Redis data files next to it.
 //!
-//! *Files* are those that a Redis with the same settings would load. The first row that matches decides:
+//! Operators restore a Redis backup by copying files into the directory, but the store may contain
+//! newer writes. If it is ambiguous which data should be served, the server refuses to start.
+//!
+//! In the table, *files* are those that Redis would load with the same settings. The first matching
+//! row applies:
 //!
 //! | files | server | store | verdict |
 //! |---|---|---|---|
 //! | as the store left them | – | – | **continue** |
-//! | an earlier state of the store | – | unlisted | **continue**: it has all their writes |
+//! | an earlier state of the store | – | unlisted | **continue**: it contains all their writes |
 //! | removed, or written again | node | – | **continue** |
 //! | any others | node | – | **refuse**: its data comes from other nodes |
 //! | removed | single | copied, or unlisted | **continue**: only the store was copied |
 //! | removed, and no others are left | single | empty, or saved in place | **load** nothing |
 //! | removed, or unclear | single | – | **refuse** |
 //! | any others | single | empty, or saved | **load** |
-//! | of a Redis, or a later state of the store | single | – | **refuse**: both may have new writes |
+//! | from Redis, or a later state of the store | single | – | **refuse**: both may have new writes |
 //! | any others | single | in place | **load**: the files came later |
 //! | any others | single | copied, or unlisted | **refuse**: the store may have come later |
 //!
 //! # Invariants
-//! - A refusal changes nothing in the directory.
-//! - A load keeps the store in another folder, unless it is empty, or the operator wants no replaced data.
-//! - The last file that the store wrote is known after any crash, so it never replaces later writes.
+//! - Refusing to start changes nothing in the directory.
+//! - A load preserves the old store in another folder, unless it is empty or `keep-replaced-data`
+//!   is `no`.
+//! - The last file that the store wrote is recognized after any crash, so it never overrides later
+//!   writes.
 
-/// The state of the files. If they differ, the greatest one counts.
+/// How the Redis data files relate to the store. If the files are in different states, the greatest
+/// one applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Files {
-    /// The store has written or loaded them last, or there never were any.
+    /// The files are the ones that the store last wrote or loaded, or there never were any.
     Unchanged,
-    /// The same content, written again.
+    /// The files were written again with the same content.
     Rewritten,
     EarlierState,
     OfAnotherStore,
     LaterState,
     OfRedis,
-    /// They have changed, but it is not certain that the operator wants them, or they cannot be loaded.
+    /// The files have changed, but either they cannot be loaded or it is unclear whether the
+    /// operator wants them loaded.
     Unclear,
-    /// They are gone, but those of the other kind are left.
+    /// The files are gone, but files of the other kind (RDB or append-only) remain.
     PartlyRemoved,
     Removed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Also a replica: it serves its files until it has reached its primary.
+    /// A standalone server. This includes a replica, which serves its own files until it has
+    /// reached its primary.
     Single,
     Node,
 }
 
-/// The first state that applies to the store.
+/// The state of the store at startup. If several variants apply, the first one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Store {
-    /// Its last server stopped with all data in the files, and it was not copied since.
+    /// The last server shut down with all data saved to the files, and the store has not been
+    /// copied since.
     Saved,
-    /// The same, but it was copied.
+    /// The last server shut down with all data saved to the files, but the store has been copied
+    /// since.
     SavedCopy,
-    /// It has no keys, or nothing was written since it was loaded from files with the same content.
+    /// The store has no keys, or has not been written to since it was loaded from identical files.
     Empty,
-    /// It has no list of known files, as after a restore.
+    /// The store has no list of known files, for example after a restore.
     Unlisted,
-    /// It was not copied since its last server ran.
+    /// The store has not been copied since a server last ran on it.
     InPlace,
     Copied,
 }
@@ -92,7 +103,8 @@ mod tests {
     #[test]
     fn every_state_of_a_directory() {
         use Store::*;
-        // For a single server and for a node: continue, load or refuse.
+        // Each letter below is the verdict for one of these store states: C for continue, L for
+        // load, R for refuse.
         let stores = [Saved, SavedCopy, Empty, Unlisted, InPlace, Copied];
         for (files, single, node) in [
             (Files::Unchanged, "CCCCCC", "CCCCCC"),

@@ -1,4 +1,4 @@
-//! Runs the commands that build the new data, in the staged databases.
+//! Runs the commands that build the new dataset in the staging databases.
 
 use std::io;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ pub(crate) struct Loader<'s> {
     staging: &'s Staging,
     mark: Mark,
     applier: Applier<'s>,
-    /// The database that the last `SELECT` has named.
+    /// The database chosen by the last `SELECT`.
     pub database: Database,
 }
 
 impl<'s> Loader<'s> {
-    /// A loader that begins in the twin of `database`.
+    /// Creates a loader that starts in the staging counterpart of `database`.
     ///
     /// # Errors
-    /// If the replacement has ended, or there are too many open files.
+    /// Fails if the replacement has ended, or if the process has too many open files.
     pub fn open(
         server: &'s Arc<Server>,
         staging: &'s Staging,
@@ -54,20 +54,21 @@ impl<'s> Loader<'s> {
         })
     }
 
-    /// Adds encoded commands: `SELECT`, `FUNCTION LOAD`, `FT._RESTORE`, and writes of keys in the selected
-    /// database. `offset` is their place in a file or stream.
+    /// Adds encoded commands, which may be `SELECT`, `FUNCTION LOAD`, `FT._RESTORE`, or writes to
+    /// keys in the selected database. `offset` is their position in a file or stream.
     ///
     /// # Errors
-    /// If one is malformed or of another kind.
+    /// Fails if a command is malformed or not allowed.
     pub fn add(&mut self, packed: &[u8], offset: u64) -> CommandResult {
         self.add_each(packed, |_, _| offset)
     }
 
-    /// Adds encoded commands like [`add`](Loader::add), and returns the database and the first key
-    /// of each, or an empty key if it has none. The offset of a refused command is its index there.
+    /// Adds encoded commands like [`add`](Loader::add), and returns each command's database and
+    /// first key, which is empty if it has none. The offset reported for a rejected command is its
+    /// index in this list.
     ///
     /// # Errors
-    /// If a command is malformed or not allowed.
+    /// Fails if a command is malformed or not allowed.
     pub fn add_listing_keys(
         &mut self,
         packed: &[u8],
@@ -145,15 +146,16 @@ impl<'s> Loader<'s> {
         self.staging.add_entry(entry, |others, entry| check_size(others.iter().chain([entry])))
     }
 
-    /// Whether enough commands wait for a [`flush`](Loader::flush).
+    /// Returns whether enough commands are buffered to warrant a [`flush`](Loader::flush).
     pub fn is_full(&self) -> bool {
         self.applier.is_full()
     }
 
-    /// As [`Applier::flush`].
+    /// Confirms that the replacement is still running, then sends the buffered commands with
+    /// [`Applier::flush`].
     ///
     /// # Errors
-    /// If it is unknown which commands were applied, or the replacement has ended.
+    /// Fails if the replacement has ended, or if it is unknown which commands were applied.
     pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
         mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
             .map_err(|error| io::Error::other(error.to_string()))?;
@@ -161,7 +163,8 @@ impl<'s> Loader<'s> {
     }
 }
 
-/// A command that reads could have a long reply, and replies are only read after each batch.
+/// Returns whether a command writes keys without reading them. Reads are not allowed because their
+/// replies could be large, and replies are consumed only after each batch.
 fn only_writes_keys(spec: &Spec, words: Args<'_>) -> bool {
     let mut keys = spec.accessed_keys(&words).peekable();
     spec.flags.contains(Flags::WRITE)
@@ -171,7 +174,8 @@ fn only_writes_keys(spec: &Spec, words: Args<'_>) -> bool {
 
 impl Drop for Loader<'_> {
     fn drop(&mut self) {
-        // No write may arrive after the staged keys were discarded.
+        // Wait for in-flight writes, so that none arrives after the staged keys have been
+        // discarded.
         self.applier.abandon();
     }
 }

@@ -1,6 +1,8 @@
-//! The durable state of a replacement: in the topology of a cluster, or at a reserved key of a single server.
+//! The marker that durably records the state of a dataset replacement. A cluster keeps it in its
+//! topology, and a standalone server under a reserved key.
 //!
-//! A single server stores only a committed mark. So it can abandon a replacement on a full disk.
+//! A standalone server persists the marker only once it is committed, so that it can abandon a
+//! replacement even when the disk is full.
 
 use std::sync::Arc;
 
@@ -29,10 +31,10 @@ const CORRUPT: CommandError = CommandError::text("ERR its mark is corrupt");
 pub(super) struct Mark {
     pub id: u64,
     pub phase: Phase,
-    /// The node that loads the new data; 0 on a single server.
+    /// The node that loads the new data, or 0 on a standalone server.
     pub owner: NodeId,
-    /// From the commit on: the stored form of the new catalog, in Base64. It may be long and the mark is
-    /// checked often, so copies share it.
+    /// The serialized new catalog in Base64, present from the commit on. Clones share it, because
+    /// it may be large and the marker is read often.
     catalog: Arc<String>,
 }
 
@@ -41,7 +43,8 @@ impl Mark {
         Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Arc::default() }
     }
 
-    /// The mark as far as this node knows it. `None` unless a replacement is running.
+    /// Returns the replacement marker as this node knows it, or `None` if no replacement is
+    /// running.
     pub fn current(cluster: Option<&Clustered>, loading: &Loading) -> Option<Mark> {
         match cluster {
             Some(cluster) => Mark::parse(&topology_settings::get(cluster, REPLACEMENT_SETTING)?),
@@ -57,12 +60,12 @@ impl Mark {
         Mark { catalog: Arc::new(BASE64.encode(stored)), ..self }
     }
 
-    /// The stored form of the new catalog.
+    /// Returns the serialized catalog of the new dataset.
     pub fn catalog(&self) -> Result<Vec<u8>, CommandError> {
         BASE64.decode(self.catalog.as_bytes()).map_err(|_| CORRUPT)
     }
 
-    /// Names this phase of this replacement.
+    /// Returns a string that identifies this replacement and its current phase.
     pub fn name(&self) -> String {
         format!("{} {}", self.phase.word(), self.id)
     }
@@ -96,10 +99,11 @@ pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
     cluster.and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
 }
 
-/// Reads the mark of a single server that starts. Data that was not committed will be discarded.
+/// Reads a standalone server's replacement marker at startup. Any uncommitted staged data will be
+/// discarded.
 ///
 /// # Errors
-/// If the mark is corrupt.
+/// Fails if the marker is corrupt.
 pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
     let stored = data.databases().staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
@@ -114,7 +118,7 @@ pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
     Ok(())
 }
 
-/// Restricts clients as the current mark demands, and returns that mark.
+/// Restricts client access as the current replacement phase requires, and returns the marker.
 pub(super) fn observe(server: &Server) -> Option<Mark> {
     let mut mark = None;
     let has_begun_loading = server.loading.restrict(|| {
@@ -127,9 +131,10 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
         }
     });
     if has_begun_loading {
-        // Clients must not combine the old values in their caches with the new ones.
+        // Invalidate client-side caches, so that clients do not mix old values with new ones.
         server.notifier.flush(|| ());
-        // The moved keys would wake clients in `BLPOP` before the data is complete.
+        // Unblock waiting clients now. Otherwise the moved keys would wake `BLPOP` and similar
+        // commands before the dataset is complete.
         for client in server.clients.all() {
             server.workers.unblock(&client, UnblockReply::StateChanged);
         }
@@ -137,10 +142,10 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
     mark
 }
 
-/// Replaces the mark durably.
+/// Atomically and durably changes the marker from `old` to `new`.
 ///
 /// # Errors
-/// If it is no longer `old`, or cannot be written.
+/// Fails if the marker is no longer `old`, or if it cannot be written.
 pub(super) fn replace(
     server: &Arc<Server>,
     old: Option<&Mark>,
@@ -164,7 +169,7 @@ fn replace_stored(
     old: Option<&Mark>,
     new: Option<&Mark>,
 ) -> CommandResult {
-    // The lock of the keys orders the writers of the mark.
+    // Locking all keys also serializes updates to the marker.
     data.exclusively(|| {
         if Mark::current(None, loading).as_ref() != old {
             return Err(ENDED);
@@ -187,11 +192,11 @@ fn replace_stored(
     Ok(data.sync()?)
 }
 
-/// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an
-/// outdated topology.
+/// Checks that `mark` is still the current marker. In a cluster, this asks the leader of the meta
+/// group, because the local topology may be stale.
 ///
 /// # Errors
-/// If the mark has changed, or the cluster has no majority.
+/// Fails if the marker has changed, or if the cluster has no quorum.
 pub(super) fn confirm(
     cluster: Option<&Clustered>,
     loading: &Loading,

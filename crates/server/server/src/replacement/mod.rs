@@ -1,4 +1,9 @@
-//! Replaces all data of a running server or cluster, for `REPLICAOF` and for a restore.
+//! Replaces the entire dataset of a running server or cluster, for `REPLICAOF` and for restores.
+//!
+//! The old data must survive a transfer that fails halfway. Each database therefore has a staging
+//! counterpart that no client can select. The new data is loaded there with ordinary commands, so
+//! it is replicated and sharded like any other data. A marker (the `mark`) records the current
+//! phase:
 //!
 //! ```text
 //!  phase of the mark   Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ no mark
@@ -8,15 +13,17 @@
 //!                          └───────────┴─ any failure ─▶ Discarding ─▶ no mark
 //! ```
 //!
-//! Each database has a staged twin that no client can select. The new data is loaded there by ordinary commands, so it is
-//! replicated and sharded like all data. Clients cannot write until the mark is gone, but they can read throughout: the
-//! commit switches their lookups from the old keys to the new ones, wherever these are at the time. `dispatch/replacing.rs`
-//! has the requests that must wait instead.
+//! Clients cannot write until the marker is gone, but they can read throughout. The commit switches
+//! their lookups from the old keys to the new ones, whether or not those have been moved yet.
+//! `dispatch/replacing.rs` defines which requests must wait instead.
 //!
 //! # Invariants
-//! - The commit is one durable write of the `mark`. A failure before it leaves the old data.
-//! - After the commit, the `supervisor` completes the replacement without its source, also after a restart or a failover.
-//! - A `step` changes keys only in its own phase, and can be repeated. It begins when no request uses the view of an earlier phase.
+//! - The commit is a single durable write of the `mark`. Any failure before it leaves the old data
+//!   intact.
+//! - After the commit, the `supervisor` completes the replacement without needing the source, even
+//!   after a restart or a failover.
+//! - Each `step` is idempotent and changes keys only during its own phase. It starts only when no
+//!   request uses the view of an earlier phase.
 
 mod loader;
 mod mark;
@@ -41,7 +48,7 @@ use crate::loading::Loading;
 use crate::scripting::functions::Origin;
 use crate::server::Server;
 
-/// Interval between checks of the mark.
+/// How often the replacement marker is polled.
 const TICK: Duration = Duration::from_millis(5);
 /// Time for the other nodes of a cluster to see a new phase and finish their writes.
 pub(crate) const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
@@ -56,16 +63,16 @@ pub(crate) fn new_staging() -> Arc<Staging> {
     Arc::new(Staging::new(aryavarth_keyspace::random::random()))
 }
 
-/// Whether the data is being replaced, by any node.
+/// Returns whether any node is currently replacing the dataset.
 pub(crate) fn is_running(cluster: Option<&Clustered>, loading: &Loading) -> bool {
     Mark::current(cluster, loading).is_some_and(|mark| mark.phase != Phase::Discarding)
 }
 
-/// Makes clients read-only, and empties the staged databases. Waits for an earlier replacement while
-/// `keeps_waiting` returns true.
+/// Starts a replacement by making clients read-only and emptying the staging databases. If another
+/// replacement is running, waits for as long as `keeps_waiting` returns `true`.
 ///
 /// # Errors
-/// If the earlier replacement goes on, or the cluster has no majority.
+/// Fails if the other replacement does not finish in that time, or if the cluster has no quorum.
 pub(crate) fn begin(
     server: &Arc<Server>,
     staging: &Arc<Staging>,
@@ -86,7 +93,7 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     server.data.open_staged(Database::FIRST)?;
     let preparing = Mark::own(server.cluster.as_deref(), staging, Phase::Preparing);
     mark::replace(server, None, Some(&preparing))?;
-    // Jobs that began before may still write.
+    // Wait for jobs that started before clients became read-only, because they may still write.
     server.jobs.writers().await_end();
     await_propagation(&server.data);
     step::run_everywhere(server, &preparing)?;
@@ -97,11 +104,11 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     )
 }
 
-/// Replaces the old data by the staged data. Returns when the databases hold all of it. Calls `heartbeat`
-/// meanwhile.
+/// Replaces the old data with the staged data, and blocks until all of it is in place. Calls
+/// `heartbeat` regularly while waiting.
 ///
 /// # Errors
-/// If the commit fails. After `UNKNOWN`, it may have succeeded.
+/// Returns an error if the commit fails. After an `UNKNOWN` error, it may still have succeeded.
 pub(crate) fn commit(
     server: &Arc<Server>,
     staging: &Staging,
@@ -138,8 +145,8 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     })
 }
 
-/// After the commit, clients cannot free space. So the disk must have room to write the longest value again, and for
-/// the records of the change stream.
+/// Checks that the disk has room to rewrite the largest value and to store the change stream
+/// records. Clients cannot free any space once the replacement has committed.
 fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
@@ -167,7 +174,7 @@ fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandErr
     Ok(catalog)
 }
 
-/// Discards the staged data. Returns when clients can write again.
+/// Discards the staged data, and blocks until clients can write again.
 pub(crate) fn abort(server: &Server, staging: &Staging) {
     staging.end();
     await_end(server, staging, || ());
@@ -185,7 +192,8 @@ pub(crate) fn end_withholding(server: &Server) {
     mark::observe(server);
 }
 
-/// Waits until a single server has discarded the data whose loader has ended, so that clients can write.
+/// Waits until a standalone server has discarded the data staged by an abandoned load, so that
+/// clients can write.
 pub(crate) fn await_discarded(server: &Server) {
     let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
     while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
@@ -195,7 +203,8 @@ pub(crate) fn await_discarded(server: &Server) {
     }
 }
 
-/// Waits until clients are served as usual. Returns false if the server stops first.
+/// Waits until the replacement is over and clients are served normally. Returns `false` if the
+/// server shuts down first.
 fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) -> bool {
     let is_running = |mark: Mark| mark.id == staging.id() && mark.phase != Phase::Discarding;
     while mark::observe(server).is_some_and(is_running) {

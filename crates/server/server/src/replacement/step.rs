@@ -1,4 +1,5 @@
-//! The work of each phase on the keys. The leader of a shard does it for the keys of that shard.
+//! Deletes or moves keys in each phase of a dataset replacement. Each shard's leader does this for
+//! its own keys.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use super::mark::{self, Mark, Phase};
 use crate::proxy::replay::{Duty, Leaders};
 use crate::server::Server;
 
-/// Maximum bytes of keys and values that are moved at once. A longer value is moved alone.
+/// Maximum total size of the keys and values moved in one batch, in bytes. A larger value is moved
+/// on its own.
 const MOVED_AT_ONCE: usize = 4 << 20;
 
 const OTHER_PHASE: CommandError =
@@ -24,7 +26,7 @@ const OTHER_PHASE: CommandError =
 const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still reads the old data");
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
-/// Stops the requests to other leaders when the mark leaves this phase.
+/// Permits requests to other shard leaders only while the replacement remains in this phase.
 pub(super) struct InPhase<'s> {
     pub server: &'s Server,
     pub mark: Mark,
@@ -43,7 +45,7 @@ impl Duty for InPhase<'_> {
     }
 }
 
-/// Runs the step of a phase in all shards.
+/// Performs the work of the marker's phase on all shards.
 pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
     let duty = InPhase { server, mark: mark.clone() };
     let Some(leaders) = Leaders::of(server, duty) else {
@@ -53,10 +55,11 @@ pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult
     leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::because)
 }
 
-/// Runs the step that another node has asked for.
+/// Performs a replacement step requested by another node.
 ///
 /// # Errors
-/// If this node knows another phase, or does not lead these shards from the beginning to the end.
+/// Fails if this node sees a different phase, or does not lead the given shards throughout the
+/// step.
 pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -> CommandResult {
     let mark = mark::observe(server).filter(|mark| mark.name().as_bytes() == name);
     run(server, &mark.ok_or(OTHER_PHASE)?, shards)
@@ -75,8 +78,9 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
             return Err(STILL_READ);
         }
         let led = Led::with(&server.data, shards)?;
-        // The next phase cannot run while this node holds the lock in this term. So a late request cannot
-        // remove keys that were moved.
+        // The next phase cannot run while this node holds the lock in this term. Confirming the
+        // phase here therefore prevents a delayed request from deleting keys that were already
+        // moved.
         mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
         let staged = server.data.databases().all_staged();
         match mark.phase {
@@ -94,13 +98,15 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
 fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.primary.feed.restart("the data is replaced");
     server.checkpoints.note_unlogged_change();
-    // A replica of Redis stores the snapshot that it receives as its RDB file.
+    // Schedule a save, because a Redis replica would store the snapshot that it receives as its RDB
+    // file.
     server.checkpoints.request_save();
     server.notifier.flush(work)
 }
 
 fn remove(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
-    // Nothing can read that record again, and its key is not wanted any more.
+    // A corrupt record needs only a warning, because its key is being deleted and nothing can read
+    // it again.
     if let Some(error) = all_keys::remove_led(data, led, databases)? {
         tracing::warn!(%error, "corrupt record among the replaced data");
     }
@@ -113,7 +119,8 @@ fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
             return Err(STOPS);
         }
         let to = data.databases().keyspace(Database(from.number().0).unstaged()).number();
-        // Readers rely on this order, because a node applies a long batch in several steps.
+        // Write the new key before deleting the staged one. Readers rely on this order, because a
+        // node applies a large batch in several steps.
         from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
         batch.in_keyspace(from.number()).remove(key);
         Ok(())

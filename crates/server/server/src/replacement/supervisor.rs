@@ -1,6 +1,7 @@
-//! The thread that completes a committed replacement, and discards an abandoned one.
+//! The thread that completes a committed dataset replacement, or discards an abandoned one.
 //!
-//! In a cluster, each node restricts its clients as the mark demands, and the leader of shard 1 runs the steps.
+//! In a cluster, every node restricts its clients according to the current phase, and the leader of
+//! shard 1 drives the steps.
 
 use std::io;
 use std::sync::Arc;
@@ -21,14 +22,15 @@ use crate::loading::Loading;
 use crate::proxy::replicated::SHARD;
 use crate::server::Server;
 
-/// Interval between checks while no data is replaced.
+/// Polling interval while no replacement is in progress.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Restricts clients if a single server was stopped during a replacement. Called before clients are served.
+/// Restores the client restrictions if a standalone server was stopped during a replacement. Must
+/// be called before clients are served.
 ///
 /// # Errors
-/// If the state of that replacement cannot be read.
+/// Fails if the state of that replacement cannot be read.
 pub(crate) fn resume(server: &Server) -> CommandResult {
     if server.cluster.is_none() {
         mark::read_stored(&server.data, &server.loading)?;
@@ -37,10 +39,10 @@ pub(crate) fn resume(server: &Server) -> CommandResult {
     Ok(())
 }
 
-/// Starts the thread. It ends with the server.
+/// Starts the supervisor thread, which runs until the server shuts down.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     mark::observe(server);
     let server = Arc::clone(server);
@@ -64,7 +66,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Ends the current phase, if that is the task of this node.
+/// Completes the current phase and moves to the next, if this node is responsible for doing so.
 fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
     let next = match mark.phase {
         Phase::Preparing | Phase::Staging
@@ -82,7 +84,8 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
             Some(Phase::Moving)
         }
         Phase::Moving => {
-            // Followers must look for keys in their databases before the first ones arrive there.
+            // Give followers time to start looking in the regular databases before the first keys
+            // are moved there.
             await_propagation(&server.data);
             step::run_everywhere(server, mark)?;
             server.catalog.change(&server.data, &server.primary, |catalog| {
@@ -101,7 +104,8 @@ fn runs_steps(cluster: Option<&Clustered>) -> bool {
     cluster.is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
 }
 
-/// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
+/// Returns whether the owner has abandoned the replacement or is unreachable. A false positive is
+/// safe, because it only makes the commit fail.
 fn is_abandoned(
     cluster: Option<&Clustered>,
     loading: &Loading,
@@ -120,7 +124,8 @@ fn is_abandoned(
         || view.nodes.get(&mark.owner).is_some_and(|it| *it != Reachability::Reachable)
 }
 
-/// Ends the replacement of a client that has sent nothing for `repl-timeout`, as all other clients can only read.
+/// Aborts a replacement whose client has been idle for `repl-timeout`, because it keeps all other
+/// clients read-only. Returns whether the replacement has ended.
 fn end_if_silent(config: &LiveConfig, staging: &Staging) -> bool {
     let timeout = config.current().repl_timeout.duration();
     if staging.is_idle_for(timeout, clock::monotonic()) {

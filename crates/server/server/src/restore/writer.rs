@@ -19,14 +19,15 @@ use super::{check_command, failed};
 use crate::rdb_files::{Applier, Refused};
 use crate::server::Server;
 
-/// The reply to a command of more bytes is awaited at once, so that its copy is freed.
+/// After a command of at least this many bytes, the reply is awaited immediately so that the
+/// command's copy can be freed.
 const LONG_COMMAND: usize = 4 << 20;
 
 /// What a restore does with a key that the server refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRefusal {
     Fail,
-    /// Leaves the key out, and restores the others.
+    /// Skip the key and restore the others.
     Skip,
 }
 
@@ -48,7 +49,7 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// Recognizes the forms in which the change stream has these commands.
+    /// Parses `RENAME`, `MOVE` and `COPY` in the forms that the change stream uses.
     fn of(special: Special, words: Args<'_>, selected: u16) -> Option<Transfer> {
         let (database, key) = match special {
             Special::Rename => (selected, words.get(2)?),
@@ -74,7 +75,8 @@ pub(super) struct Writer<'s> {
     on_refusal: OnRefusal,
     /// The selected database.
     database: u16,
-    /// Number of commands so far, which serves the applier as their offset.
+    /// Number of commands added so far, which is passed to the applier as the next command's
+    /// offset.
     count: u64,
     /// Number of commands that have been sent.
     sent: u64,
@@ -97,7 +99,7 @@ impl<'s> Writer<'s> {
         })
     }
 
-    /// Adds an encoded command. An error may be that of an earlier command.
+    /// Queues an encoded command. A returned error may come from an earlier command.
     pub fn run(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
         check_command(&mut Decoder::default(), &command)?;
         if std::mem::replace(&mut self.database, database) != database {
@@ -176,7 +178,8 @@ impl<'s> Writer<'s> {
         Ok(())
     }
 
-    /// Gives the destination the state of the source. `error` is that of the command.
+    /// Propagates the source key's corruption state to the destination. `error` is the transfer
+    /// command's own error, if any.
     fn follow_transfer(&mut self, transfer: Transfer, error: Option<String>) {
         let Transfer { source, destination, removes_source } = transfer;
         let inherited = self.corrupt.get(&source).cloned();
@@ -192,7 +195,7 @@ impl<'s> Writer<'s> {
         };
     }
 
-    /// Applies a command that empties or exchanges whole databases to the corrupt keys.
+    /// Updates the set of corrupt keys after a command that flushes or swaps whole databases.
     fn follow_databases(&mut self, special: Special, words: Args<'_>, selected: u16) {
         match (special, database_at(words, 1), database_at(words, 2)) {
             (Special::FlushAll, ..) => self.corrupt.clear(),

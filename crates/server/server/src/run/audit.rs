@@ -9,11 +9,12 @@ use aryavarth_settings::is_secret;
 
 use crate::run::ServerContext;
 
-/// Maximum number of arguments in a line, and of bytes of each.
+/// Maximum number of arguments in an audit entry. Each is truncated to `MAX_BYTES`.
 const MAX_ARGUMENTS: usize = 64;
 const MAX_BYTES: usize = 128;
 
-/// Called after a command with the flag `admin`. If a job does its work, the job writes the line.
+/// Writes the audit entry after an `admin` command has run. If the command started a job, the entry
+/// is written when the job finishes.
 #[cold]
 pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Outcome) {
     let command = cx.spec.full_name;
@@ -43,12 +44,13 @@ pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Ou
     }
 }
 
-/// The arguments after the name of the command, shortened and without secrets.
+/// Formats a command's arguments for the audit log, truncating long ones and redacting secrets.
 fn arguments(spec: &Spec, args: Args<'_>) -> String {
     let shown = |number: usize| {
         let word = &args[number];
         let is_hidden = match spec.special {
-            // `SLOWLOG` hides all rules. An audit needs those that grant permissions.
+            // Redact only passwords. Unlike `SLOWLOG`, which hides all ACL rules, an audit needs
+            // the rules that grant permissions.
             Special::AclSetUser if number > 2 => {
                 matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!'))
             }

@@ -1,5 +1,5 @@
-//! Begins and runs a call: measures its memory, moves it to another thread if it takes long, and checks its
-//! reply.
+//! Runs a single command: accounts for its memory, moves it to another thread if it is slow, and
+//! validates its reply.
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
@@ -15,11 +15,13 @@ use super::{Entry, audit, long_commands, observers};
 use crate::jobs::Job;
 use crate::run::{Handler, ServerContext};
 
-/// Bytes that an ordinary command adds to a batch besides its arguments: a small collection, or a chunk.
+/// Bytes that an ordinary command may add to a batch beyond its arguments, such as a small
+/// collection or a chunk.
 const SMALL_WRITE: usize = 16 << 10;
 
 impl ServerContext<'_, '_> {
-    /// Records the time and the outcome of `work` as those of a command within this one.
+    /// Runs `work` and records its duration and outcome as a command nested in this transaction or
+    /// script.
     pub(super) fn time_part(
         &mut self,
         spec: &'static Spec,
@@ -35,21 +37,21 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// Counts the error of a command within this one.
+    /// Counts an error from a command nested in this transaction or script.
     pub(super) fn count_error(&mut self, text: &str) {
         if self.turn.access.is_new_event() {
             self.turn.stats.error(text);
         }
     }
 
-    /// Runs a command as a part of this one, which is `EXEC` or a script.
+    /// Runs a command nested in this one, which must be `EXEC` or a script.
     pub(super) fn run_part(
         &mut self,
         entry: Entry,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        // An earlier part may have been `SELECT`.
+        // An earlier nested command may have been `SELECT`.
         self.turn.access.select(self.session.database());
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut part =
@@ -63,14 +65,14 @@ impl ServerContext<'_, '_> {
             self.call.depend_on(batch);
         }
         if entry.0.is_about_all_keys {
-            // A command on all keys uses the current time. Keys that have expired for it must stay
-            // expired for the next ones.
+            // A keyspace-wide command uses the current time. Refresh the timestamp so that keys it
+            // saw as expired stay expired for later commands.
             self.turn.access.reader().refresh_time();
         }
         result
     }
 
-    /// Runs the command.
+    /// Runs the command, validates its reply, and notifies observers such as `MONITOR`.
     #[inline]
     pub(crate) fn run(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         self.turn.access.begin_command(self.mode);
@@ -89,7 +91,7 @@ impl ServerContext<'_, '_> {
             return Err(Needs::Records.into());
         }
         if let Err(CommandError::Again(needs)) = result {
-            // A script or a transaction moves only as a whole.
+            // A command inside a script or transaction cannot move to another thread on its own.
             if needs != Needs::OtherThread || self.mode == Mode::Transaction {
                 return result;
             }
@@ -119,10 +121,10 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// Calls the function of the command.
+    /// Calls the command's handler.
     ///
     /// # Errors
-    /// Those of the function, or if one of its writes was refused and left out.
+    /// Returns the handler's error, or an error if one of its writes was rejected and omitted.
     #[inline(always)]
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
@@ -130,7 +132,9 @@ impl ServerContext<'_, '_> {
                 let mark = reply.mark();
                 let mut context = self.data();
                 context.begin(args)?;
-                // Otherwise the command's own copy displaces the reply, and a large element could never be popped.
+                // Let the reply overdraw the memory budget. Otherwise the command's own copy of a
+                // large element would leave no room for the reply, and the element could never be
+                // popped.
                 let result =
                     reply.with_overdraft(|reply| context.contained(|cx| handler(cx, args, reply)));
                 let result = context.finish(result);
@@ -161,25 +165,28 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// Whether the client waits for a reply that it cannot get.
+    /// Returns whether the client expects a reply that has been truncated and cannot be delivered.
     #[inline(always)]
     pub(super) fn loses(&self, reply: &Reply<'_>) -> bool {
         reply.is_cut() && self.session.wants_reply()
     }
 
-    /// Undoes a command whose reply is cut. A script or a transaction is undone as a whole, at its end.
+    /// Rolls back a command whose reply was truncated. A script or transaction is instead rolled
+    /// back as a whole when it ends.
     #[cold]
     fn undo_for_reply(&mut self, reply: &mut Reply<'_>, mark: Mark) -> CommandResult {
         if self.mode != Mode::Single || !self.turn.access.undo_writes() {
             return Ok(());
         }
         reply.rewind(mark);
-        // The open batch may be empty now, and then it never completes.
+        // Do not wait for the open batch: it may be empty after the rollback, and an empty batch
+        // never completes.
         self.call.depends = None;
         Err(LONG_REPLY_OF_WRITE)
     }
 
-    /// Calls a command that has a long request or has missed records, here or on another thread.
+    /// Runs a command that has a large request or has had cache misses, moving it to another thread
+    /// if necessary.
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let waiting = self.session.waiting();
@@ -197,11 +204,13 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// As [`call`](ServerContext::call), and counts the lists and tables that a command makes of its arguments.
+    /// Like [`call`](ServerContext::call), but also charges for the lists and tables that the
+    /// command builds from its arguments.
     #[cold]
     pub(crate) fn call_long(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let mut charge = self.server().data.charge(self.session.sender());
-        // As for the copies of a long write.
+        // As with the copies of a large write, this memory is not charged when `maxmemory-clients`
+        // is set.
         let is_free = self.server().config.hot().clients_memory().is_some();
         match is_free || charge.take(args.len() * OVERHEAD) {
             true => self.call(args, reply),
@@ -209,7 +218,8 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs a part that may write, and counts what it adds to the batch beyond its arguments.
+    /// Runs a nested write command, and charges for what it adds to the batch if that exceeds its
+    /// arguments.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let before = self.queue().open_bytes();
         let result = self.run(args, reply);
@@ -221,19 +231,22 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// The bytes that a command of a transaction may add to the batch without a further count.
+    /// Returns how many bytes a transaction's command may add to the batch without being charged
+    /// again.
     fn covered_copies(&self, args: Args<'_>) -> usize {
         match self.server().config.hot().clients_memory() {
             Some(_) => own_copies(args),
-            // The transaction has counted its arguments twice.
+            // The transaction has already been charged for two copies of its arguments.
             None => 2 * (args.bytes() + args.len() * OVERHEAD),
         }
     }
 
-    /// Whether the reply has the length that it states. If a stored value is malformed, it may not.
+    /// Returns whether the reply matches its declared length, which it may not if a stored value is
+    /// malformed.
     #[inline(always)]
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
-        // A subscription has a reply for each channel. `EXEC` contains replies that were checked.
+        // A subscription sends one reply per channel, and the replies inside `EXEC` have already
+        // been checked.
         let has_several = self.spec.subscribes || self.spec.special == Special::Exec;
         let is_dropped = self.session.has_overflowed() || !self.session.wants_reply();
         reply.is_empty() || has_several || is_dropped || is_one_reply(reply)

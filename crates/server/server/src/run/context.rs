@@ -1,5 +1,5 @@
-//! The context of a command in the server: all that a command of a data type gets, and the session and the
-//! server besides.
+//! The execution context of a server command, which adds the session and the server to the context
+//! that data commands get.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,20 @@ use super::Turn;
 use crate::jobs::Job;
 use crate::server::Server;
 
-/// The function of a command that needs more than keys.
+/// The handler of a command that needs the session or the server, not just keys.
 pub type ServerHandler = fn(&mut ServerContext<'_, '_>, Args<'_>, &mut Reply<'_>) -> CommandResult;
 
-/// The function of any command.
+/// The function that implements a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
     Data(context::Handler),
     Server(ServerHandler),
 }
 
-/// A command: its specification and its function.
+/// A command's specification and its handler.
 pub(crate) type Entry = (&'static Spec, Handler);
-/// Finds the command of a request. It is passed in, because this module may not import the registry.
+/// Looks up the command for a request. It is passed as a function pointer because this module must
+/// not depend on the registry.
 pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
 
 pub struct ServerContext<'c, 's> {
@@ -43,7 +44,7 @@ pub struct ServerContext<'c, 's> {
 }
 
 impl<'c, 's> ServerContext<'c, 's> {
-    /// Begins a call whose keys belong to this queue.
+    /// Creates the context for a command whose keys belong to `queue_id`.
     #[inline]
     pub(crate) fn new(
         turn: &'c mut Turn<'s>,
@@ -60,7 +61,7 @@ impl<'c, 's> ServerContext<'c, 's> {
         self.turn.server
     }
 
-    /// The way to the keys.
+    /// Returns the context through which the command accesses keys.
     #[inline]
     pub fn data(&mut self) -> Context<'_, 's> {
         Context::new(
@@ -72,13 +73,15 @@ impl<'c, 's> ServerContext<'c, 's> {
         )
     }
 
-    /// Locks the queue of its keys until the end of the turn, or until the command locks another one.
+    /// Locks the write queue of the command's keys. It stays locked until the turn ends or another
+    /// queue is locked.
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut State {
         self.turn.access.queue(self.call.queue_id)
     }
 
-    /// Runs a script or a transaction that long work moves off its worker.
+    /// Runs a script or transaction in a mode where any slow command moves it off the worker as a
+    /// whole.
     #[inline]
     pub(super) fn as_movable_unit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let outer = self.turn.access.begin_movable_unit();
@@ -87,7 +90,8 @@ impl<'c, 's> ServerContext<'c, 's> {
         outcome
     }
 
-    /// Whether the request is on its worker, and can be undone in order to wait.
+    /// Returns whether the request is running on its worker and can be rolled back in order to
+    /// wait.
     pub(super) fn may_run_again_on_worker(&self) -> bool {
         match self.turn.access.thread() {
             Thread::Worker => self.mode == Mode::Single,
@@ -96,10 +100,11 @@ impl<'c, 's> ServerContext<'c, 's> {
         }
     }
 
-    /// Runs `job` on another thread while the connection waits. In a transaction, runs it at once.
+    /// Runs `job` on another thread while the connection waits. Inside a transaction, runs it
+    /// immediately on this thread.
     ///
     /// # Errors
-    /// The error of the job, if it ran at once.
+    /// Returns the job's error if it ran immediately.
     pub fn offload(
         &mut self,
         reply: &mut Reply<'_>,
@@ -123,7 +128,7 @@ impl<'c, 's> ServerContext<'c, 's> {
         self.offload(reply, |server, reply| job(server).map(|()| reply.ok()))
     }
 
-    /// Blocks the connection for a while, after its reply.
+    /// Blocks the connection for `span` after this command's reply.
     pub fn block_for(&mut self, span: Duration) {
         self.after = Some(Deferred::Until(aryavarth_base::clock::monotonic() + span));
     }

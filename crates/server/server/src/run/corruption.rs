@@ -1,4 +1,5 @@
-//! A request that meets a corrupt record waits for its repair from other replicas, and runs again.
+//! Lets a request that hits a corrupt record wait for it to be repaired from other replicas, and
+//! then retry.
 
 use std::time::Duration;
 
@@ -7,11 +8,13 @@ use aryavarth_node::Later;
 
 use crate::server::Server;
 
-/// A request may meet several corrupt records. After this many waits, its client gets the error.
+/// Maximum number of repairs that one request waits for before its client gets the error. A request
+/// may hit several corrupt records.
 const MAX_WAITS: u8 = 4;
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// The repair that may end `error`, for a request that has waited `waits` times.
+/// Returns a future for the repair that may resolve `error`, or `None` if no repair applies or the
+/// request has already waited too often.
 #[cold]
 pub(crate) fn repair(server: &Server, error: &CommandError, waits: u8) -> Option<Later<()>> {
     match error {

@@ -1,4 +1,4 @@
-//! Requests that access lists deny.
+//! Checks commands against ACLs, and logs those that are denied.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::Spec;
@@ -8,8 +8,8 @@ use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 
-/// Checks a part of a unit against the permissions with which the unit was admitted. Another client that
-/// changes them must not stop it halfway.
+/// Checks a nested command against the permissions that applied when its script or transaction
+/// began. A concurrent ACL change must not stop it halfway.
 #[inline]
 pub(crate) fn check_as_admitted(
     session: &Session,

@@ -36,7 +36,7 @@ use crate::catalog::Catalog;
 use crate::run::{Handler, ServerContext, Turn};
 use crate::server::Server;
 
-/// The state of a connection that its commands need on another thread.
+/// A copy of the connection state that commands need in order to run on another thread.
 pub(crate) struct Detached {
     spec: &'static Spec,
     handler: Handler,
@@ -45,23 +45,25 @@ pub(crate) struct Detached {
     term: Term,
     source: Source,
     view: KeyView,
-    /// The number of splits of shards when the commands began.
+    /// The number of shard splits when the request began, used to detect a concurrent split.
     splits: u32,
     pub session: DetachedSession,
-    /// The database that the commands begin with.
+    /// The database that is selected when the commands start.
     pub database: Database,
     tally: Cell<Tally>,
 }
 
-/// A unit that has run. Dropping it undoes it.
+/// The uncommitted effects of a request that ran on another thread. Dropping this value rolls them
+/// back.
 pub(crate) struct Finished {
-    /// Elements of collections whose roots are in `batch`.
+    /// Batches to write first, containing the elements of the collections whose roots are in
+    /// `batch`.
     ahead: Vec<WriteBatch>,
     batch: WriteBatch,
     /// The notifications to send once the batch is committed.
     notes: Vec<Note>,
     effects: Vec<Effect>,
-    /// What the commands were charged. It counts until the batch is proposed.
+    /// The memory charged to the commands, which stays reserved until the batch is proposed.
     memory: Held,
     /// The unit's copy of the catalog, if it has locked the catalog.
     pub catalog: Option<Arc<Catalog>>,
@@ -72,7 +74,7 @@ impl Finished {
         !self.batch.is_empty()
     }
 
-    /// Adds the stored form of the catalog of a single server to the writes.
+    /// Adds a standalone server's serialized catalog to the batch.
     pub fn add_catalog(&mut self, stored: &[u8]) {
         self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, stored);
     }
@@ -90,7 +92,7 @@ impl Detached {
             spec: cx.spec,
             handler: cx.handler,
             queue_id: cx.call.queue_id,
-            // A single server has no terms, so a long read need not lock the queue.
+            // A standalone server has no terms, so a long read does not need to lock the queue.
             term: if cx.server().cluster.is_some() { cx.queue().term() } else { Term(0) },
             source: cx.turn.access.source(),
             view: cx.turn.access.view(),
@@ -110,7 +112,8 @@ impl Detached {
         snapshot: Option<Snapshot>,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, Finished) {
-        // The observer of the shard gets the notes with the batch. It may need all changed keys.
+        // Record notes for all changed keys, because the shard's observer receives them with the
+        // batch and may need them all.
         let observed = Arc::new(Observed::default());
         observed.want_all(true);
         let log = Arc::new(PrivateLog::default());
@@ -148,13 +151,14 @@ impl Detached {
         (outcome, Finished { ahead: log.take(), batch, notes, effects, memory, catalog })
     }
 
-    /// Whether the commands read a replica that does not lead. No lock of keys stops its writes.
+    /// Returns whether the commands read from a follower, where key locks do not stop replicated
+    /// writes.
     pub fn reads_follower(&self) -> bool {
         self.source == Source::Follower
     }
 
-    /// Fails if the keys of the commands may be in another shard now, or if the commands began on the
-    /// leader and another leader may have written their keys.
+    /// Checks that the result is still valid. Fails if a split may have moved the keys, or if the
+    /// commands began on the leader and another leader may have written since.
     pub fn confirm(&self, cluster: Option<&Clustered>) -> CommandResult {
         let Some(cluster) = cluster else { return Ok(()) };
         let has_role = match self.source {
@@ -167,11 +171,12 @@ impl Detached {
         if has_role && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
     }
 
-    /// Proposes the writes of a unit, releases the lock of its `keys`, and waits for the log. Then releases
-    /// its other effects.
+    /// Proposes the request's writes, unlocks its `keys`, and waits for the commit. Then releases
+    /// its other effects, such as published messages.
     ///
     /// # Errors
-    /// If the writes are refused, or their outcome is unknown. The other effects are dropped then.
+    /// Fails if the writes are rejected or their outcome is unknown. The other effects are then
+    /// dropped.
     pub fn commit(
         &self,
         server: &Arc<Server>,
@@ -192,8 +197,8 @@ impl Detached {
         Ok(())
     }
 
-    /// Writes the elements of a new collection, which no command sees before the root is written. The
-    /// queue is free between the batches, so other clients wait for two of them at most.
+    /// Writes the elements of a new collection, which stay invisible until its root is written. The
+    /// queue is unlocked between batches, so other clients wait for at most two of them.
     fn write_ahead(
         &self,
         data: &Data,
@@ -207,7 +212,8 @@ impl Detached {
         let mut earlier = None;
         for batch in batches {
             let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {
-                // On a busy machine the lease may expire for a moment. Only the root needs it.
+                // Check only the term, because the lease may lapse briefly on a busy machine. Only
+                // writing the root requires the lease.
                 let may_write = data.cluster().is_none() || state.is_in_term(self.term);
                 may_write.then(|| state.propose(batch)).ok_or(LOST)
             })?;
@@ -215,15 +221,16 @@ impl Detached {
                 data.await_turn_after(earlier)?;
             }
         }
-        // An answered batch has renewed the lease, which the root needs.
+        // Waiting for the last batch to commit also renews the lease, which is needed to write the
+        // root.
         Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
     }
 
-    /// Proposes a batch, unless it is empty. `keys` are those that the caller has locked.
+    /// Proposes a batch unless it is empty. `keys` are the keys that the caller has locked.
     ///
     /// # Errors
-    /// If this node no longer leads the shard, or some of the keys now belong to another shard, where
-    /// they are not locked. Nothing is written then.
+    /// Fails without writing anything if this node no longer leads the shard, or if some keys have
+    /// moved to another shard, where they are not locked.
     fn propose(
         &self,
         server: &Server,
@@ -259,13 +266,13 @@ impl Detached {
     }
 }
 
-/// The log of a private queue. It gets the elements of new collections. Other effects are taken from the
-/// queue.
+/// The log of a private queue. It collects the batches with the elements of new collections, while
+/// all other writes stay in the queue.
 #[derive(Default)]
 struct PrivateLog(Mutex<Vec<Arc<Proposed>>>);
 
 impl PrivateLog {
-    /// The batches, after the queue was dropped.
+    /// Takes the collected batches. Call this after the queue has been dropped.
     fn take(&self) -> Vec<WriteBatch> {
         let proposed = std::mem::take(&mut *self.0.lock());
         let batches = proposed.into_iter().map(|proposed| Arc::clone(&proposed.batch));

@@ -1,4 +1,4 @@
-//! Waits until the writes before a command are synced, or on other nodes: for `WAIT` and `WAITAOF`.
+//! Waits until earlier writes have been synced or replicated, for `WAIT` and `WAITAOF`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,9 +14,9 @@ use aryavarth_write_path::{BatchId, QueueId, SyncQueue};
 use crate::psync::primary::feed::Feed;
 use crate::run::ServerContext;
 
-/// Interval between checks of the followers.
+/// Initial interval between checks of the followers' progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The interval after the first checks.
+/// The longer polling interval used once the first checks have not succeeded.
 const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which copies of a write count.
@@ -28,15 +28,15 @@ pub(crate) enum Copies {
     Anywhere,
 }
 
-/// The writes before a command, and how long it waits for how many copies of them.
+/// A wait for all writes that precede a command, with its required replica count and deadline.
 pub(crate) struct EarlierWrites {
     data: Arc<Data>,
     cluster: Option<Arc<Clustered>>,
     sync_queue: Arc<SyncQueue>,
     feed: Arc<Feed>,
-    /// The client may leave meanwhile.
+    /// A weak reference to the client, which may disconnect during the wait.
     client: Weak<Client>,
-    /// All earlier writes have completed once these have.
+    /// The batches whose completion implies that all earlier writes have completed.
     written: Vec<BatchId>,
     replicas: i64,
     until: Option<Duration>,
@@ -60,20 +60,22 @@ impl EarlierWrites {
         }
     }
 
-    /// Whether it is pointless to wait longer.
+    /// Returns whether to stop waiting, because the client has disconnected, the node is shutting
+    /// down, or the deadline has passed.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
             || self.cluster.is_some() && self.data.shutdown().is_requested()
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
-    /// The time until the next check whether the wait [is over](EarlierWrites::is_over).
+    /// Returns how long to sleep before checking again whether the wait
+    /// [is over](EarlierWrites::is_over).
     fn pause(&self) -> Duration {
         let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
         left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
     }
 
-    /// Waits until all earlier writes have completed, at most until the timeout.
+    /// Waits until all earlier writes have completed or the timeout expires.
     async fn completed(&self) {
         for &batch in &self.written {
             while !self.data.is_complete(batch) && !self.is_over() {
@@ -86,13 +88,14 @@ impl EarlierWrites {
         self.written.iter().all(|batch| self.data.is_complete(*batch))
     }
 
-    /// Whether all earlier writes are committed.
+    /// Returns whether all earlier writes have committed successfully.
     fn has_succeeded(&self) -> bool {
         let has_failed = |batch: &BatchId| self.data.has_failed(*batch);
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 
-    /// Blocks the thread until the writes are synced, on a single server. Returns whether they are.
+    /// Blocks until the writes are synced on a standalone server, and returns whether that
+    /// succeeded.
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
         self.data.block_until(QueueId::FIRST, is_done);
@@ -109,18 +112,19 @@ impl EarlierWrites {
         has_succeeded && synced.unwrap_or(false)
     }
 
-    /// Waits for enough followers, or for the timeout. Returns how many have all earlier writes.
+    /// Waits for enough followers or for the timeout, and returns how many have received all
+    /// earlier writes.
     pub async fn reached(&self, copies: Copies) -> i64 {
         self.completed().await;
         if !self.is_complete() {
-            // Unknown before the writes have completed.
+            // The number of replicas is unknown until the writes have completed.
             return 0;
         }
         let Some(cluster) = &self.cluster else { return 0 };
         let mark = Mark::now(cluster);
         let begun = clock::monotonic();
         let feed = &self.feed;
-        // A replica that comes later gets these writes with its snapshot.
+        // A replica that connects later receives these writes in its snapshot.
         let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
         if offset.is_some() {
             feed.ask_replicas();
@@ -138,21 +142,21 @@ impl EarlierWrites {
     }
 }
 
-/// Positions in the logs of all shards led at some moment. Followers are waited for until they
-/// reach them.
+/// The log positions that followers must reach, one for each shard that this node led when they
+/// were captured.
 #[derive(Debug)]
 pub(crate) struct Mark(Vec<(ShardId, EntryIndex)>);
 
 impl Mark {
-    /// After all acknowledged writes. Reads the logs themselves, as the status of a group lags
-    /// behind.
+    /// Captures positions that cover all acknowledged writes. This reads the logs directly, because
+    /// a group's status lags behind.
     pub(crate) fn now(cluster: &Clustered) -> Mark {
         let applied = |shard| Some((shard, cluster.shards.of(shard).group()?.applied()?.index));
         Mark(cluster.shards.led().filter_map(applied).collect())
     }
 
-    /// The number of followers that have reached it, in the shard with the fewest; 0 if this node
-    /// leads none.
+    /// Returns how many followers have reached these positions, taking the minimum over all shards,
+    /// or 0 if this node leads none.
     pub(crate) fn reached(&self, cluster: &Clustered) -> usize {
         let count = |(shard, index): &(ShardId, EntryIndex)| {
             debug_assert_ne!(*shard, META_GROUP);

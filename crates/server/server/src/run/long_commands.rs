@@ -24,7 +24,8 @@ use crate::jobs::Job;
 use crate::run::ServerContext;
 use crate::run::off_worker::{self, Isolation, KEYS_CHANGED, LockPlan, LockScope, MovedUnit};
 
-/// A command that reads many elements, or has a long request.
+/// A command that has moved to another thread because it reads many elements or has a large
+/// request.
 struct LongCommand {
     spec: &'static Spec,
     request: SharedRequest,
@@ -49,7 +50,8 @@ pub(crate) fn start(
 }
 
 impl LongCommand {
-    /// Whether the command may write. Some do so only with an option, as `SORT` with `STORE`.
+    /// Returns whether the command may write. Some commands write only with an option, such as
+    /// `SORT` with `STORE`.
     fn writes(&self) -> bool {
         let spec = self.spec;
         let args = self.request.args();

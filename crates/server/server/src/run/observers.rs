@@ -1,5 +1,5 @@
-//! What a command does for other clients and for the cache of its own: `MONITOR` shows it, and
-//! `CLIENT TRACKING` remembers the keys that it reads. A sample of all commands shows the busiest keys.
+//! Reports commands to their observers: `MONITOR` clients, `CLIENT TRACKING` for client-side
+//! caching, and the sampler that finds hot keys.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use aryavarth_resp::{Args, OwnedRequest};
 
 use crate::run::ServerContext;
 
-/// Maximum number of keys of one command that are counted.
+/// Maximum number of keys counted for one sampled command.
 const MAX_SAMPLED_KEYS: usize = 16;
 
-/// Counts the keys of a sampled command. The console's own commands would distort what it shows.
+/// Counts the keys of a sampled command. The console's own commands are excluded because they would
+/// distort its statistics.
 #[cold]
 pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let session = &cx.session;
@@ -27,7 +28,7 @@ pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     }
 }
 
-/// Shows a script that will run, before its commands.
+/// Reports a script to `MONITOR` before it runs, so that it appears ahead of its commands.
 #[cold]
 pub(crate) fn show_script(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if cx.spec.flags.contains(Flags::SKIP_MONITOR)
@@ -37,7 +38,7 @@ pub(crate) fn show_script(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     }
 }
 
-/// Shows a command that has run. Commands of operators are not shown, as in Redis.
+/// Reports a finished command to `MONITOR`. As in Redis, administrative commands are omitted.
 #[cold]
 pub(crate) fn show(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if !cx.spec.flags.intersects(Flags::ADMIN.with(Flags::SKIP_MONITOR)) {
@@ -48,14 +49,14 @@ pub(crate) fn show(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
-    // What workers cannot deliver in time is not shown.
+    // Drop `MONITOR` output while the workers cannot deliver messages fast enough.
     if cx.session.sender().is_trusted() || notifier.is_congested() {
         return;
     }
     let client = cx.session.client();
     let command = cx.spec;
     cx.after = match cx.after.take() {
-        // `EXEC` follows its commands, which the job has yet to run.
+        // Report `EXEC` when the job finishes, so that it appears after the transaction's commands.
         Some(Deferred::Job(job)) if cx.spec.special == Special::Exec => {
             let client = Arc::clone(client);
             let request = OwnedRequest::copy(args);
@@ -74,8 +75,8 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     };
 }
 
-/// Called before a command of a client that may cache what it reads. The keys are remembered before
-/// the read, so that no write is missed.
+/// Registers the keys that a tracking client is about to read. This happens before the read so that
+/// no invalidation is missed.
 #[cold]
 pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let spec = cx.spec;
@@ -89,7 +90,7 @@ pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     }
 }
 
-/// Ends the effect of `CLIENT CACHING`, which is for one command or one transaction.
+/// Resets the `CLIENT CACHING` override, which applies to a single command or transaction.
 #[cold]
 pub(crate) fn end_exception(cx: &mut ServerContext<'_, '_>) {
     let is_over = cx.mode == Mode::Single && !cx.session.is_in_transaction();

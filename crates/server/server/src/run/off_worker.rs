@@ -41,14 +41,15 @@ use crate::jobs::Job;
 use crate::run::ServerContext;
 use crate::server::Server;
 
-/// Maximum number of keys whose large collections a command looks up. With more, it keeps the elements of
-/// all deleted collections from removal.
+/// Maximum number of keys for which a command looks up the large collections that it uses. With
+/// more keys, its lock delays the cleanup of all deleted collections instead.
 const MAX_LOOKED_UP: usize = 256;
 
 pub(super) const KEYS_CHANGED: CommandError =
     CommandError::retry("TRYAGAIN The keys have changed while the command was reading them");
 
-/// The catalog of a cluster is in the log of the meta group, and keys are in the log of their shard.
+/// The error for changing both indexes and keys in one transaction. In a cluster this cannot be
+/// atomic, because the catalog is in the meta group's log and keys are in their shard's log.
 const TWO_LOGS: &str = "a cluster or a replicated server cannot change definitions of indexes and \
                         keys in one transaction: send them separately";
 
@@ -160,7 +161,8 @@ pub(super) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let detached = Detached::of(cx);
-    // The other thread waits for earlier writes.
+    // The reply need not depend on a batch here, because the other thread waits for earlier writes
+    // itself.
     cx.call.depends = None;
     cx.offload(reply, move |server, reply| {
         let execution = Execution { server, detached: &detached, unit: &unit };
@@ -216,7 +218,8 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             })
         };
         let (mut result, mut finished) = run_body(snapshot.clone(), reply);
-        // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
+        // A snapshot is invalidated if it lives too long under heavy writes, or if the disk is
+        // full.
         let has_ended = snapshot.is_some_and(|it| it.has_ended());
         let is_isolated = !matches!(plan.isolation, Isolation::None);
         if is_isolated && (has_ended || lock.is_none() && finished.has_writes()) {
@@ -285,7 +288,8 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             Isolation::LockAndSnapshot => Ok(Some(data.snapshot()?)),
             Isolation::Snapshot(queue_ids) => {
                 data.await_earlier_writes(queue_ids.clone())?;
-                // Long entries of a replicated log are applied in several steps.
+                // Lock the records in a cluster, where large log entries are applied in several
+                // steps and the snapshot must not see half of one.
                 let is_clustered = data.cluster().is_some();
                 let _lock = is_clustered
                     .then(|| lock_records(data.cluster(), self.detached.queue_id))
@@ -310,7 +314,8 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             finished.add_catalog(&stored);
             return catalog.commit_in_batch(edited, stored, || commit(finished));
         };
-        // A source has committed both already, and its commands for indexes can be repeated.
+        // A replayed transaction may change both keys and indexes, because its source has already
+        // committed it and its index commands are idempotent.
         if finished.has_writes() && !self.detached.session.sender().is_trusted() {
             return Err(aborted(TWO_LOGS));
         }

@@ -1,5 +1,8 @@
 //! Runs scripts and functions.
 //!
+//! A script starts optimistically on its connection's worker, and is rolled back and restarted if
+//! it needs the disk or takes too long.
+//!
 //! ```text
 //!  EVAL ─▶ run: on the worker, while it holds the queue of the script's keys
 //!            │ ends ─▶ its effects are in the open batch, as those of a transaction
@@ -11,7 +14,8 @@
 //!            └ SCRIPT KILL ─▶ nothing was written
 //! ```
 //!
-//! The log contains the effects of scripts, never scripts. `host` runs the commands of a script.
+//! The log records the effects of scripts, never the scripts themselves. The `host` module runs the
+//! commands that a script calls.
 
 mod host;
 mod long;
@@ -33,14 +37,14 @@ use crate::scripting::running::{Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
 use crate::server::Server;
 
-/// Arguments before the keys: the command, the script, the number of keys.
+/// Number of arguments that precede the keys: the command name, the script, and the key count.
 const BEFORE_KEYS: usize = 3;
 
 /// A script, or a function of a library.
 #[derive(Clone)]
 pub(crate) enum Program {
     Script(Arc<Script>),
-    /// The library, and the number of the function in it.
+    /// A library, and the index of the function within it.
     Function(Arc<Loaded>, usize),
 }
 
@@ -59,7 +63,7 @@ impl Program {
         }
     }
 
-    /// `None` for a script that declares nothing.
+    /// Returns the program's declared flags, or `None` for a script without a declaration.
     pub fn flags(&self) -> Option<Flags> {
         match self {
             Program::Script(script) => script.flags(),
@@ -67,13 +71,13 @@ impl Program {
         }
     }
 
-    /// Loads the library of a function, so that its run need not. Not for workers.
+    /// Loads a function's library ahead of its execution. This must not be called on a worker.
     fn prepare(&self, server: &Server) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
         server.scripting.libraries.with(&server.config, library, Thread::Own, |_| ())
     }
 
-    /// Runs it with the arguments of a request, of which the first `keys` are keys.
+    /// Runs the program with the request's arguments, the first `keys` of which are key names.
     fn run(
         &self,
         (server, thread): (&Server, Thread),
@@ -89,7 +93,8 @@ impl Program {
                     interpreter.call((&library.library, self.name()), words, host, reply)?;
                 }
             }
-            // A script that has caught the error has skipped a part of its work.
+            // Fail even if the script caught the out-of-memory error, because it has skipped part
+            // of its work.
             match interpreter.has_lacked_memory() {
                 true => Err(RunError::OutOfMemory(CAUGHT_LIMIT.to_owned())),
                 false => Ok(()),
@@ -103,7 +108,7 @@ impl Program {
         }
     }
 
-    /// Checks what the program declares.
+    /// Checks that the program's declared flags allow it to run in the current state of the server.
     fn check(&self, cx: &ServerContext<'_, '_>) -> CommandResult {
         if cx.server().hides_stale_data(cx.session.sender())
             && !self.flags().is_some_and(|flags| flags.contains(Flags::ALLOW_STALE))
@@ -137,7 +142,7 @@ pub(crate) fn run(
     program.check(cx)?;
     let invocation = Invocation { program: &program, args, keys, resolver, mode: cx.mode };
     match invocation.run(cx, reply) {
-        // A transaction moves only as a whole.
+        // A script inside a transaction cannot move to another thread on its own.
         Err(CommandError::Again(Needs::OtherThread)) if cx.mode == Mode::Single => {
             long::start(cx, program, (args, keys), resolver, reply)
         }
@@ -145,13 +150,13 @@ pub(crate) fn run(
     }
 }
 
-/// A program with its arguments, of which the first `keys` are keys.
+/// A call of a script or function with its arguments, the first `keys` of which are key names.
 struct Invocation<'i> {
     program: &'i Program,
     args: Args<'i>,
     keys: usize,
     resolver: Resolver,
-    /// Whether the client has sent it in a transaction.
+    /// Whether the script was sent on its own or inside a transaction.
     mode: Mode,
 }
 
@@ -174,7 +179,7 @@ impl Invocation<'_> {
         cx.as_movable_unit(|cx| self.interpret(cx, None, reply))
     }
 
-    /// Runs the program so that `SCRIPT KILL` and `FUNCTION STATS` find it.
+    /// Runs the program after registering it for `SCRIPT KILL` and `FUNCTION STATS`.
     #[cold]
     fn run_killable(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
         cx.turn.unit.admit_script()?;
@@ -198,7 +203,8 @@ impl Invocation<'_> {
             let mut host = ScriptHost::new(cx, self, running);
             let outcome = self.program.run(place, (self.args, self.keys), &mut host, reply)?;
             let result = host.finish(outcome, &reply.buffer()[start..]);
-            // `SELECT` changes the database of the script only.
+            // Restore the session's database, because a `SELECT` in a script applies only to that
+            // script.
             cx.session.select(database);
             result
         })

@@ -1,4 +1,4 @@
-//! How long commands take, and how long their clients wait.
+//! Measures the execution time of commands and the latency that their clients see.
 //!
 //! ```text
 //!  request read ─▶ evaluated ─▶ synced, or on a majority ─▶ reply may be sent
@@ -21,7 +21,7 @@ use aryavarth_resp::Args;
 
 use crate::run::Turn;
 
-/// Whether a command reads or writes data; `None` if neither, as `PING`.
+/// Classifies a command as a read or a write, or returns `None` if it is neither, such as `PING`.
 pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {
     match session.may_write(spec) {
         true => Some(Kind::Write),
@@ -31,13 +31,14 @@ pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {
 }
 
 impl Turn<'_> {
-    /// Starts to time a command that runs during another one. Returns the start of that other command,
-    /// which the caller puts back into `began`.
+    /// Starts timing a nested command. Returns the start time of the outer command, which the
+    /// caller must restore to `began`.
     pub(crate) fn begin_part(&mut self) -> Duration {
         std::mem::replace(&mut self.began, clock::monotonic())
     }
 
-    /// The request that is evaluated, if a client of this node waits for its reply.
+    /// Returns the latency record for the current request, if a client connected to this node is
+    /// waiting for its reply.
     pub(crate) fn awaited(&self, session: &Session, kind: Option<Kind>) -> Option<Awaited> {
         // A forwarded request is counted by the node that its client is connected to.
         let is_awaited = session.sender() == Sender::Client && session.wants_reply();
@@ -63,8 +64,8 @@ impl Turn<'_> {
         self.server.diagnostics.note_time(took, slow);
     }
 
-    /// The same for a command that begins to wait for keys. `SLOWLOG` shows it once it has ended.
-    /// Returns how long it took.
+    /// Records and returns the execution time of a command that is about to block. It is added to
+    /// `SLOWLOG` only when it finishes.
     #[inline(always)]
     pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) -> Duration {
         let (_, took) = self.end_of_run();
@@ -73,7 +74,8 @@ impl Turn<'_> {
         took
     }
 
-    /// Records how long a command took that has waited for keys. It was counted before it waited.
+    /// Records the execution time of a blocked command that has now been served. The call itself
+    /// was counted before it blocked.
     pub(crate) fn note_served(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
         let (_, took) = self.end_of_run();
         let server = self.server;
@@ -82,8 +84,8 @@ impl Turn<'_> {
         });
     }
 
-    /// The same for a write whose reply waits for the log: `SLOWLOG` shows that wait once it is
-    /// over.
+    /// Records the execution time of a write whose reply waits for the commit. Its `SLOWLOG` entry
+    /// is deferred so that it includes that wait.
     pub(crate) fn note_write(
         &mut self,
         output: &mut Output,
@@ -99,7 +101,7 @@ impl Turn<'_> {
         }
     }
 
-    /// What to record about a command once its job is done.
+    /// Returns the statistics to record for a command once its job finishes.
     pub(crate) fn unfinished(
         &mut self,
         session: &Session,

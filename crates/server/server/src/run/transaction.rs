@@ -1,4 +1,4 @@
-//! Runs the commands of a transaction as one step, with their effects in one batch.
+//! Runs the commands of a transaction atomically, with all their writes in one batch.
 //!
 //! ```text
 //!  WATCH k ─▶ flag, raised by any write to k
@@ -38,14 +38,15 @@ use crate::run::{ServerContext, Turn};
 pub(crate) use self::long::is_long;
 pub(crate) use super::unit::aborted;
 
-/// The error of an `EXEC` after a queued command was refused.
+/// The reply to `EXEC` when a queued command was rejected.
 const DISCARDED: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
 
-/// Maximum number of keys that `WATCH` passes before other connections are served.
+/// Maximum number of keys that `WATCH` processes before yielding to other connections.
 const WATCHED_AT_ONCE: usize = 8192;
 
-/// Number of commands up to which a transaction reads no clock, unless one may take long.
+/// Transactions with up to this many commands skip the time limit checks, unless one of the
+/// commands may be slow.
 const UNTIMED_COMMANDS: usize = 256;
 /// The categories of commands that may read many elements.
 const COLLECTIONS: [Categories; 6] = [
@@ -57,8 +58,8 @@ const COLLECTIONS: [Categories; 6] = [
     Categories::GEO,
 ];
 
-/// Watches keys, and replies once all are watched. With many keys, the command runs again after other
-/// connections were served, and continues.
+/// Watches `keys` and replies once all are registered. With many keys, the command yields to other
+/// connections and then resumes.
 pub(crate) fn watch(
     cx: &mut ServerContext<'_, '_>,
     keys: Args<'_>,
@@ -78,7 +79,7 @@ pub(crate) fn watch(
             continue;
         }
         let flag = cx.session.watch_flag().clone();
-        // From here on, writes raise the flag. What is read next can only be newer.
+        // Register the watch before reading the key, so that any later write raises the flag.
         cx.queue().watch(keyspace, key, &flag);
         let expiry = cx.data().expiry(key);
         // A key that cannot be read stays watched.
@@ -91,14 +92,15 @@ pub(crate) fn watch(
     Ok(())
 }
 
-/// Runs a transaction on the worker, or on another thread if it is long. Ends the watch of its keys.
+/// Runs a transaction on the worker, or on another thread if it may be slow, and clears the
+/// client's watched keys.
 pub(crate) fn run(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    // It was begun before the server became a replica.
+    // The transaction may have been queued before the server became a replica.
     if let Err(error) = cx.server().check_writable(cx.session.sender())
         && transaction.has(Flags::WRITE)
     {
@@ -129,7 +131,8 @@ pub(crate) fn run(
         return long::start(cx, transaction, resolver, reply);
     }
     if !transaction.has_errors() && transaction.may_write() {
-        // Before the watched keys are checked: they change if the log refuses earlier writes.
+        // Make room before checking the watched keys, because they change if the log rejects
+        // earlier writes.
         cx.data().limits().make_room_for(transaction.memory());
     }
     let watched = cx.session.watched();
@@ -165,7 +168,7 @@ fn save_session(session: &mut Session, transaction: &Transaction) {
     }
 }
 
-/// Undoes the changes of the session if `EXEC` has failed.
+/// Releases the session's savepoint, or rolls the session back to it if `EXEC` failed.
 fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandResult) {
     match result {
         Ok(()) => session.release_savepoint(),
@@ -173,7 +176,8 @@ fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandRes
     }
 }
 
-/// Runs a transaction that may miss a record or take long. Its keys stay watched until its last run.
+/// Runs a transaction that may have to be retried after a cache miss or for being slow. Its keys
+/// stay watched until its final run.
 fn try_on_worker(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
@@ -195,7 +199,8 @@ fn try_on_worker(
     result
 }
 
-/// Whether a command changes neither its connection nor the server, as `HELLO` and `CONFIG SET` do.
+/// Returns whether a command is safe to rerun. Commands that change the connection or the server,
+/// such as `HELLO` and `CONFIG SET`, are not.
 fn can_run_again(spec: &Spec) -> bool {
     let has_other_effects =
         spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
@@ -210,13 +215,14 @@ fn may_take_long((spec, args): (&Spec, Args<'_>)) -> bool {
         || is_of_collection && !spec.flags.contains(Flags::FAST)
 }
 
-/// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
+/// Returns whether a transaction may be slow but cannot be restarted on another thread once it has
+/// begun.
 fn may_take_long_once(transaction: &Transaction) -> bool {
     !transaction.commands().all(|(spec, _)| can_run_again(spec))
         && transaction.commands().any(may_take_long)
 }
 
-/// The class of a transaction's job.
+/// Returns the job class to use if the transaction runs on another thread.
 pub(crate) fn class_of(transaction: &Transaction) -> Class {
     if transaction.has_script() {
         Class::Script
@@ -227,34 +233,35 @@ pub(crate) fn class_of(transaction: &Transaction) -> Class {
     }
 }
 
-/// Whether a transaction only manages users, settings and connections. It waits for no lock of keys.
+/// Returns whether a transaction only manages users, settings and connections, and so needs no key
+/// locks.
 pub(crate) fn only_administers(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| spec.has(Properties::NEEDS_NO_KEY_LOCK))
         && transaction.has(Flags::ADMIN)
 }
 
-/// Whether a transaction can run again after it has missed a record.
+/// Returns whether a transaction can be rerun after a cache miss.
 pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| can_run_again(spec) && !spec.writes_all_keys())
 }
 
-/// Whether a transaction changes the users or settings of a replicated server. It must hold neither
-/// a worker nor a queue then.
+/// Returns whether a transaction changes the users or settings of a replicated server. It then
+/// waits for other nodes, and must not hold a worker or a queue.
 fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -> bool {
     replicated.is_some()
         && transaction.commands().any(|(spec, _)| spec.has(Properties::WAITS_FOR_NODES))
         && !role_change::is_role_change(transaction)
 }
 
-/// Whether a transaction may wait for a search index, or for the commit of its definition.
+/// Returns whether a transaction may wait for a search index or for an index definition to commit.
 fn uses_indexes(transaction: &Transaction) -> bool {
     transaction.commands().any(|(spec, _)| spec.categories.contains(Categories::SEARCH))
 }
 
-/// Runs all commands of a transaction.
+/// Runs all commands of a transaction atomically.
 ///
 /// # Errors
-/// Why the transaction was undone.
+/// Returns the error that caused the transaction to be rolled back.
 fn run_all(
     cx: &mut ServerContext<'_, '_>,
     transaction: &Transaction,
@@ -275,7 +282,8 @@ fn run_each(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_keys(cx, transaction)?;
-    // Many short writes are copied like one long request, and count as in `charge_request`.
+    // Many small writes need as many copies as one large request, so they are charged in the same
+    // way as in `charge_request`.
     let mut copies = cx.server().data.charge(cx.session.sender());
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
     let bytes = transaction.memory() + arguments * OVERHEAD;
@@ -292,7 +300,8 @@ fn run_each(
             && (transaction.commands().len() > UNTIMED_COMMANDS
                 || transaction.commands().any(may_take_long));
     let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
-    // Changes of the server cannot be undone, so a kill must not come between them.
+    // Changes to the server cannot be rolled back, so the transaction must finish even if its
+    // client is killed.
     if transaction.has(Flags::ADMIN) {
         cx.data().work().outlive_client();
     }
@@ -310,7 +319,7 @@ fn run_each(
         } else {
             cx.data().work().check_client()?;
         }
-        // The replies to reads would be dropped.
+        // Skip reads once the reply has overflowed, because their results would be dropped.
         if spec.flags.contains(Flags::READONLY) && reply.overflows() {
             continue;
         }
@@ -342,15 +351,16 @@ fn run_each(
     Ok(())
 }
 
-/// Whether the error of a command undoes its transaction. Redis would have run such a command, so
-/// applications do not expect the others without it.
+/// Returns whether a command's error rolls back its whole transaction. This applies to errors that
+/// Redis would not raise, because applications do not expect the other commands to run without it.
 fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
     match error {
-        // A file or a source has acknowledged the other writes. The replay reports this error.
+        // A replayed transaction keeps its other writes, because its source has already
+        // acknowledged them. The replay reports the error.
         CommandError::Limit(_) | CommandError::SearchTimeout(_) | CommandError::SearchMemory(_) => {
             !session.sender().is_trusted()
         }
-        // A corrupt record must not hide the other keys from a reader.
+        // In a read-only transaction, one corrupt record must not prevent reading the other keys.
         CommandError::Store(_) => transaction.may_write(),
         error => error.undoes_unit(),
     }
@@ -375,7 +385,7 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
     let mut database = cx.session.database();
     for (spec, args) in transaction.commands() {
         if spec.special == Special::Select {
-            // A wrong number changes nothing.
+            // `SELECT` with an invalid number leaves the database unchanged.
             let number = integer::parse_i64(&args[1]);
             database =
                 number.and_then(|it| cx.server().data.databases().find(it)).unwrap_or(database);
@@ -386,14 +396,14 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
     Ok(())
 }
 
-/// Ends a transaction whose `EXEC` was refused.
+/// Discards a transaction whose `EXEC` was rejected.
 pub(crate) fn abort(session: &mut Session, turn: &mut Turn<'_>) {
     session.end_transaction();
     turn.unwatch(session);
     turn.access.release_queue();
 }
 
-/// Whether no watched key was written to or has expired meanwhile.
+/// Returns `true` if no watched key has been written or has expired since `WATCH`.
 fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
     if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
         return false;
@@ -416,7 +426,7 @@ fn deny(
     if cx.turn.access.is_new_event() {
         denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
     }
-    // The words are those of Redis for this occasion.
+    // These messages match the ones that Redis uses in this situation.
     let reason = match denial {
         Denial::Command => "no permission to execute the command or subcommand",
         Denial::Database => "no permission to access the database",
@@ -437,7 +447,7 @@ pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
     }
 }
 
-/// Discards the transaction and the watched keys of a session that `RESET` resets.
+/// Discards the session's transaction and watched keys, as `RESET` requires.
 pub(crate) fn abandon(cx: &mut ServerContext<'_, '_>) {
     cx.session.end_transaction();
     forget_watched(cx);

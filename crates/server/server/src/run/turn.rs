@@ -1,4 +1,5 @@
-//! A turn: the requests of one connection that were read together, and what they share.
+//! State shared during a turn, in which a worker processes the requests that it has read from one
+//! connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +24,15 @@ pub struct Turn<'s> {
     pub(crate) touched: &'s TouchedQueues,
     pub(crate) stats: &'s WorkerStats,
     pub(crate) cold_reads: &'s ColdReads,
-    /// When the request began.
+    /// When the current request started executing, on the monotonic clock.
     pub(crate) began: Duration,
-    /// When the requests of the turn were read.
+    /// When this turn's requests were read from the connection.
     pub(crate) read_at: Duration,
-    /// Whether a script runs the current command.
+    /// Whether the current command was called by a script.
     pub(crate) runs_script: bool,
     /// Whether the current transaction holds no lock, so that `REPLICAOF` can wait for writes.
     pub(crate) may_change_role: bool,
-    /// The buffer with the requests of the turn, if a job may keep it.
+    /// The input buffer containing this turn's requests, if a job may share it.
     pub(crate) received: Option<&'s Arc<Vec<u8>>>,
     /// The job of the last request, if it must wait for the earlier replies of its connection.
     pub(crate) postponed_job: Option<Box<PreparedJob>>,
@@ -39,8 +40,8 @@ pub struct Turn<'s> {
 }
 
 impl<'s> Turn<'s> {
-    /// Begins a turn on worker number `worker`, for requests of `sender`. Adds the queues on whose
-    /// batches replies depend to `touched`. The caller must flush these.
+    /// Begins a turn for requests from `sender` on the given worker. Any queue that a reply depends
+    /// on is added to `touched`, and the caller must flush those queues.
     pub fn new(
         server: &'s Arc<Server>,
         worker: usize,
@@ -79,13 +80,14 @@ impl<'s> Turn<'s> {
         self.server
     }
 
-    /// Whether reads are likely to need the disk.
+    /// Returns whether reads are likely to need the disk.
     #[inline(always)]
     pub fn is_cold(&self) -> bool {
         self.access.data().exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
-    /// Takes the misses of this thread, for a fetch after which the same request runs again.
+    /// Takes this thread's recorded cache misses, so that they can be fetched before the request is
+    /// retried.
     #[cold]
     pub(crate) fn take_misses(&self, session: &mut Session) -> Misses {
         if !session.waiting().has_fetched() {
@@ -96,7 +98,7 @@ impl<'s> Turn<'s> {
         Misses::take()
     }
 
-    /// Stops to watch the keys of a session.
+    /// Unwatches all of a session's keys.
     pub(crate) fn unwatch(&mut self, session: &mut Session) {
         let access = &mut self.access;
         self.server.unwatch_by(session.take_watched(), |queue_id, key, flag| {
@@ -104,9 +106,9 @@ impl<'s> Turn<'s> {
         });
     }
 
-    /// Prefetches what reading these keys will need, all at once.
+    /// Prefetches the data needed to read `keys` in a single pass.
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        // The requests of a pipeline often have the same key.
+        // Skip consecutive duplicates, because pipelined requests often use the same key.
         let mut last = None;
         self.access.reader().prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
     }

@@ -37,10 +37,11 @@ use crate::catalog::Catalog;
 use crate::run::ServerContext;
 use crate::server::Server;
 
-/// Bytes of lines for `MONITOR` above which they are sent before the commit. A script may be endless.
+/// Maximum bytes of `MONITOR` output to hold until the commit. Beyond this, lines are sent early,
+/// because a script may never finish.
 const MAX_HELD_LINES: usize = 1 << 20;
 
-/// What others see of a unit besides its writes.
+/// An externally visible effect of a request other than a write, which is held until the commit.
 pub(crate) enum Effect {
     /// A message of `PUBLISH` or `SPUBLISH`.
     Message(Publication),
@@ -49,7 +50,7 @@ pub(crate) enum Effect {
 }
 
 impl Effect {
-    /// Called after the commit.
+    /// Delivers the effect. Call this only after the request has committed.
     pub(super) fn release(self, server: &Arc<Server>) {
         match self {
             Effect::Message(message) => server.publish(message),
@@ -62,10 +63,10 @@ impl Effect {
 /// The pending effects, the memory and the time of the current request.
 pub(crate) struct Unit<'s> {
     effects: Vec<Effect>,
-    /// Bytes of lines for `MONITOR` since the first effect.
+    /// Bytes of `MONITOR` output held for the current request.
     line_bytes: usize,
     memory: Charge<'s>,
-    /// `None` on a worker.
+    /// State for running on a dedicated thread, or `None` on a worker.
     thread: Option<Box<OwnThread>>,
 }
 
@@ -84,13 +85,15 @@ impl<'s> Unit<'s> {
         self.thread.is_none()
     }
 
-    /// Memory that outlives a command: writes and messages until their proposal, new subscriptions.
+    /// Returns the charge for memory that outlives a command, such as new subscriptions, or writes
+    /// and messages that have not been proposed yet.
     #[inline]
     pub fn memory(&mut self) -> &mut Charge<'s> {
         &mut self.memory
     }
 
-    /// The catalog with the changes of this unit. Only a transaction that has locked it has a copy.
+    /// Returns this request's working copy of the catalog. Only a transaction that has locked the
+    /// catalog has one.
     pub fn catalog(&mut self) -> Option<&mut Arc<Catalog>> {
         self.thread.as_mut()?.catalog.as_mut()
     }
@@ -104,7 +107,8 @@ impl<'s> Unit<'s> {
         self.effects.push(effect);
     }
 
-    /// Keeps a line for `MONITOR` until the commit, unless the unit has too many.
+    /// Holds a `MONITOR` line until the commit, or sends it immediately if too much output is
+    /// already held.
     pub(super) fn show(&mut self, notifier: &Notifier, line: Publication) {
         if self.line_bytes > MAX_HELD_LINES {
             return notifier.send(line);
@@ -113,7 +117,8 @@ impl<'s> Unit<'s> {
         self.defer(Effect::MonitorLine(line));
         if self.line_bytes > MAX_HELD_LINES {
             for effect in &mut self.effects {
-                // An empty line keeps the place, because an undo counts the effects.
+                // Leave an empty line in place of each sent one, because rollback relies on the
+                // number of effects.
                 if let Effect::MonitorLine(line) = effect {
                     notifier.send(std::mem::take(line));
                 }
@@ -121,7 +126,8 @@ impl<'s> Unit<'s> {
         }
     }
 
-    /// Ends a unit on a worker. Its messages wait for the batch of its reply, which is the last in `output`.
+    /// Commits a request that ran on a worker. Its messages wait for the same batch as its reply,
+    /// which must be the last one in `output`.
     #[inline]
     pub fn commit(&mut self, server: &Arc<Server>, output: &mut Output, batch: Option<BatchId>) {
         if !self.effects.is_empty() {
@@ -140,7 +146,7 @@ impl<'s> Unit<'s> {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Message(message) => {
-                    // The output counts the message from now on.
+                    // The output buffer takes over the memory accounting for the message.
                     self.memory.end();
                     output.publish(message, batch.is_some());
                 }
@@ -149,7 +155,7 @@ impl<'s> Unit<'s> {
         }
     }
 
-    /// Ends a unit that has no writes, and drops its other effects.
+    /// Drops the pending effects of a request that has no writes to commit.
     pub fn discard(&mut self) {
         self.take_effects();
     }
@@ -160,14 +166,15 @@ impl<'s> Unit<'s> {
     }
 }
 
-/// The error of an `EXEC` that was itself refused. It ends the transaction.
+/// Builds the `EXECABORT` error for a rejected `EXEC`, which discards the transaction.
 pub(crate) fn aborted(why: &str) -> CommandError {
     let why = why.strip_prefix("ERR ").unwrap_or(why);
     CommandError::new(format!("{}{why}", aryavarth_resp::EXEC_ABORT_PREFIX))
 }
 
 impl ServerContext<'_, '_> {
-    /// The catalog as the unit sees it. A request on a worker waits while its libraries are loaded.
+    /// Returns the catalog as this request sees it. On a worker, the request is retried later if
+    /// the libraries are still loading.
     pub(crate) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
         let server = self.server();
         let may_wait = self.may_run_again_on_worker();
@@ -178,16 +185,16 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs the commands of a script or a transaction. Discards their writes, effects and replies if `work`
-    /// misses a record, ends with an error that [undoes](CommandError::undoes_unit) it, or has written and
-    /// its reply is cut.
+    /// Runs the commands of a script or transaction atomically. Their writes, effects and replies
+    /// are rolled back if `work` has a cache miss, fails with an error that
+    /// [requires it](CommandError::undoes_unit), or writes and has its reply truncated.
     #[inline]
     pub(super) fn atomically(
         &mut self,
         reply: &mut Reply<'_>,
         work: impl FnOnce(&mut Self, &mut Reply<'_>) -> CommandResult,
     ) -> CommandResult {
-        // The queue stays locked from here on, so no other write comes between.
+        // The queue stays locked from here on, so no other write can interleave.
         let savepoint = self.queue().savepoint();
         let replied = reply.mark();
         let effects = self.turn.unit.effects.len();
@@ -195,7 +202,8 @@ impl ServerContext<'_, '_> {
         let database = self.session.database();
         let depends = self.call.depends;
         let catalog = self.turn.unit.catalog().as_deref().map(Arc::as_ptr);
-        // The commands must not replace earlier writes of the batch: that could not be undone.
+        // The commands must not overwrite earlier operations in the batch, because that could not
+        // be rolled back.
         self.call.first_own = savepoint.operations;
         let (mut result, held) = events::hold(|| work(self, reply));
         if let Some(held) = held {

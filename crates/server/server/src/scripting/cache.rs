@@ -1,4 +1,4 @@
-//! The scripts that clients can run by their hash.
+//! The cache of scripts that clients can run by their SHA-1 digest.
 //!
 //! ```text
 //!  EVAL ────────▶ evaluated: the oldest that were not used lately make way for new ones
@@ -11,22 +11,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth_lua::Script;
 
-/// Maximum number of scripts that are kept because of `EVAL`.
+/// Maximum number of scripts that are cached as a side effect of `EVAL`.
 const MAX_EVALUATED: usize = 4096;
-/// Memory of a script in addition to its text, in bytes.
+/// Memory charged for each cached script in addition to its text, in bytes.
 const OVERHEAD: usize = 256;
-/// The part of `script-memory-limit` for the texts of `EVAL`, and that for those of `SCRIPT LOAD`.
+/// Scripts cached by `EVAL` may use 1/n of `script-memory-limit`. `LOADED_PART` sets the share for
+/// `SCRIPT LOAD`.
 const EVALUATED_PART: usize = 16;
 const LOADED_PART: usize = 4;
 
-/// Why a client adds a script.
+/// How a script entered the cache, which determines whether it can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     Evaluated,
     Loaded,
 }
 
-/// Too much memory for loaded scripts is in use.
+/// The error returned when scripts added by `SCRIPT LOAD` would exceed their memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
@@ -34,15 +35,15 @@ pub struct Full;
 struct Cached {
     script: Arc<Script>,
     reason: Reason,
-    /// Whether it was used since it was last considered for removal.
+    /// Whether the script has been used since it was last considered for eviction.
     is_used: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 pub struct ScriptCache {
     by_sha: BTreeMap<Box<[u8]>, Cached>,
-    /// The hashes of evaluated scripts, oldest first, and possibly those of scripts that were loaded
-    /// since.
+    /// The digests of scripts cached by `EVAL`, oldest first. Some may since have been pinned by
+    /// `SCRIPT LOAD`.
     evaluated: VecDeque<String>,
     evaluated_bytes: usize,
     loaded_bytes: usize,
@@ -53,23 +54,24 @@ fn memory(script: &Script) -> usize {
 }
 
 impl ScriptCache {
-    /// The script with this hash.
+    /// Looks up a script by its digest and marks it as recently used.
     pub fn find(&self, sha: impl AsRef<[u8]>) -> Option<&Arc<Script>> {
         let found = self.by_sha.get(sha.as_ref())?;
         found.is_used.store(true, Ordering::Relaxed);
         Some(&found.script)
     }
 
-    /// Whether a script is known, and stays at least as long as `reason` demands.
+    /// Returns whether a script is cached and will be retained for at least as long as `reason`
+    /// requires.
     pub fn keeps(&self, sha: &str, reason: Reason) -> bool {
         let is_enough = |it: &Cached| reason == Reason::Evaluated || it.reason == Reason::Loaded;
         self.by_sha.get(sha.as_bytes()).is_some_and(is_enough)
     }
 
-    /// Adds a script. `limit` is `script-memory-limit`.
+    /// Adds a script to the cache. `limit` is the value of `script-memory-limit`.
     ///
     /// # Errors
-    /// If loaded scripts take too much memory.
+    /// Fails if the scripts added by `SCRIPT LOAD` would use too much memory.
     pub fn add(&mut self, script: &Arc<Script>, reason: Reason, limit: usize) -> Result<(), Full> {
         let sha = script.sha();
         let bytes = memory(script);
@@ -88,13 +90,13 @@ impl ScriptCache {
         let is_used = AtomicBool::new(false);
         let cached = Cached { script: Arc::clone(script), reason, is_used };
         if self.by_sha.insert(sha.as_bytes().into(), cached).is_some() {
-            // It was evaluated before it was loaded.
+            // The script was already cached by `EVAL`, and now counts as loaded instead.
             self.evaluated_bytes -= bytes;
         }
         Ok(())
     }
 
-    /// Removes evaluated scripts until another one with `bytes` fits, or none is left.
+    /// Evicts `EVAL` scripts until one of size `bytes` fits or none are left.
     fn make_room(&mut self, bytes: usize, limit: usize) {
         while self.evaluated.len() >= MAX_EVALUATED
             || (self.evaluated_bytes + bytes > limit && !self.evaluated.is_empty())
@@ -103,7 +105,7 @@ impl ScriptCache {
         }
     }
 
-    /// Removes the oldest evaluated script, or makes it the newest one if it was used.
+    /// Evicts the oldest `EVAL` script, or gives it a second chance if it was used recently.
     fn remove_oldest(&mut self) {
         let Some(sha) = self.evaluated.pop_front() else { return };
         match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == Reason::Evaluated) {
@@ -122,7 +124,7 @@ impl ScriptCache {
         self.by_sha.len()
     }
 
-    /// Bytes of memory that the scripts take.
+    /// Returns the memory used by the cached scripts, in bytes.
     pub fn memory(&self) -> usize {
         self.evaluated_bytes + self.loaded_bytes
     }

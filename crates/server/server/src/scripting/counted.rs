@@ -17,14 +17,16 @@ const GRANULARITY: usize = 1024;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the bytes of memory of all interpreters, each as of the end of its last script.
+/// Returns the total memory of all interpreters in bytes, each measured when its last script
+/// finished.
 pub(crate) fn interpreter_memory() -> usize {
     TOTAL.load(Ordering::Relaxed)
 }
 
 /// An interpreter whose memory is included in [`interpreter_memory`] until it is dropped.
 pub(super) struct CountedInterpreter {
-    /// Boxed, because each script moves the interpreter out of its variable and back.
+    /// The interpreter is boxed because every script moves it out of its thread-local slot and
+    /// back.
     interpreter: Box<Interpreter>,
     counted: usize,
 }
@@ -36,10 +38,10 @@ impl CountedInterpreter {
         Ok(CountedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
     }
 
-    /// Calls `work` with the interpreter, and then updates the total.
+    /// Calls `work` with the interpreter, and then updates the memory total.
     ///
     /// # Errors
-    /// If `work` panics. The caller must then drop the interpreter.
+    /// Fails if `work` panics, in which case the caller must drop the interpreter.
     pub fn run<R>(&mut self, work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, CommandError> {
         let result = contain("Lua", || work(&mut self.interpreter))?;
         self.count(self.interpreter.memory().next_multiple_of(GRANULARITY));

@@ -1,4 +1,4 @@
-//! The libraries of functions.
+//! Loads and stores the Lua function libraries managed by `FUNCTION`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,16 +16,17 @@ use aryavarth_types::catalog::{Entry, IfExists};
 
 use super::with_interpreter;
 
-/// Maximum size of a block of memory that a library allocates while it is loaded, in bytes.
+/// Maximum size of a single allocation made while a library is loading, in bytes.
 const LONGEST_BLOCK: usize = 16 << 20;
-/// The CPU time that a library may need for its loading, if workers are to load it.
+/// Maximum CPU time that a library may take to load for workers to load it themselves.
 const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
 
 /// Where a library comes from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Origin {
     Client,
-    /// A server has accepted it: it is in the store, a file, a backup or the stream of a source.
+    /// The library has already been accepted by a server, and comes from the store, a file, a
+    /// backup or a replication stream.
     Stored,
 }
 
@@ -34,8 +35,9 @@ impl Origin {
         if sender.is_trusted() { Origin::Stored } else { Origin::Client }
     }
 
-    /// The CPU time that a library may use while it is loaded. An accepted library must load again in
-    /// each thread and at each start, also on a slower machine. Waiting for a CPU does not count.
+    /// Returns the CPU time limit for loading a library. Accepted libraries get more, because they
+    /// must load again on every thread and at every startup, even on a slower machine. Time spent
+    /// waiting for a CPU does not count.
     fn loading_time(self) -> Duration {
         match self {
             Origin::Client => Duration::from_millis(500),
@@ -44,12 +46,12 @@ impl Origin {
     }
 }
 
-/// A library with its functions.
+/// A successfully loaded library and the functions that it registers.
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub library: Library,
     pub functions: Vec<FunctionInfo>,
-    /// Whether its loading takes too long for a worker.
+    /// Whether the library takes too long to load on a worker.
     pub is_slow: bool,
 }
 
@@ -57,7 +59,7 @@ pub(crate) struct Loaded {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     loaded: BTreeMap<String, Arc<Loaded>>,
-    /// The code of stored libraries that could not be loaded, perhaps only for lack of time.
+    /// Stored libraries that failed to load, possibly only because of the time limit.
     unloaded: BTreeMap<String, Library>,
 }
 
@@ -66,8 +68,8 @@ impl Libraries {
         self.loaded.values()
     }
 
-    /// The library that has a function, and the number of the function in it. The case of letters
-    /// only matters if the names of several functions differ in nothing else.
+    /// Returns the library that defines `function`, and the function's index in it. The lookup is
+    /// case-insensitive, but an exact match takes precedence.
     pub fn find(&self, function: &[u8]) -> Option<(&Arc<Loaded>, usize)> {
         self.find_by(|name| name == function)
             .or_else(|| self.find_by(|name| name.eq_ignore_ascii_case(function)))
@@ -85,10 +87,11 @@ impl Libraries {
         self.loaded.contains_key(name)
     }
 
-    /// Adds a library.
+    /// Loads a library and adds it to the set.
     ///
     /// # Errors
-    /// If it cannot be loaded, or a name is taken.
+    /// Fails if the library cannot be loaded, or if its name or one of its function names is
+    /// already taken.
     pub fn add(
         &mut self,
         config: &LiveConfig,
@@ -98,7 +101,8 @@ impl Libraries {
     ) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
-        // An RDB file would have two libraries of one name, and Redis would not load it.
+        // This prefix is reserved for index definitions. Otherwise an RDB file could contain two
+        // libraries with the same name, which Redis would not load.
         if name.starts_with(INDEX_LIBRARY) {
             return Err(CommandError::text("ERR the definition of an index is malformed"));
         }
@@ -117,12 +121,12 @@ impl Libraries {
         Ok(())
     }
 
-    /// The libraries by their code.
+    /// Returns the loaded libraries, keyed by their source code.
     pub fn by_code(&self) -> HashMap<&[u8], &Arc<Loaded>> {
         self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
     }
 
-    /// Adds a library of a stored catalog that was loaded for an earlier one.
+    /// Adds a library that was already loaded for an earlier version of the catalog.
     pub fn reuse(&mut self, loaded: &Arc<Loaded>) {
         self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
     }
@@ -132,7 +136,7 @@ impl Libraries {
         self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
     }
 
-    /// Keeps a stored library that cannot be loaded. It has no functions.
+    /// Retains the code of a stored library that cannot be loaded. Its functions are unavailable.
     pub fn keep_unloaded(&mut self, code: &[u8]) {
         if let Ok(library) = Library::new(code) {
             self.unloaded.insert(library.name().to_owned(), library);
@@ -156,8 +160,8 @@ fn load(config: &LiveConfig, library: Library, origin: Origin) -> Result<Loaded,
     })?
 }
 
-/// Loads a library that another thread has loaded, unless this interpreter has it. The time limit
-/// of the function does not apply to that.
+/// Loads an already accepted library into this interpreter if necessary. The calling function's
+/// time limit does not apply to the load.
 pub(super) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
     if interpreter.has(library) {
         return Ok(());
@@ -165,12 +169,12 @@ pub(super) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Re
     interpreter.load(library, &mut LoadingHost::new(Origin::Stored)).map(drop)
 }
 
-/// While a library is loaded, it can run no commands.
+/// The script host used while a library is loading, which rejects all commands.
 struct LoadingHost {
     limit: Duration,
     since: Duration,
     cpu_time_before: Duration,
-    /// Each thread loads the library, and must get the same numbers.
+    /// A fresh random generator, so that every thread that loads the library sees the same numbers.
     random: Random,
 }
 
@@ -185,7 +189,7 @@ impl LoadingHost {
     }
 
     fn has_used(&self, cpu_time: Duration) -> bool {
-        // The monotonic clock is cheaper to read.
+        // Check the monotonic clock first, because it is cheaper to read than the CPU time.
         clock::monotonic().saturating_sub(self.since) >= cpu_time
             && thread_cpu_time().saturating_sub(self.cpu_time_before) >= cpu_time
     }

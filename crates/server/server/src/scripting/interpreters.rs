@@ -1,8 +1,8 @@
-//! Provides an interpreter that has loaded a library.
+//! Provides an interpreter in which a given library is loaded.
 //!
-//! Each thread loads a library into its own interpreter when it first needs it. But a library may run
-//! for half a second while it is loaded, and a worker has other clients. So such a library stays in
-//! spare interpreters: another thread loads it, and workers only borrow the result.
+//! Normally each thread loads a library into its own interpreter on first use. Loading can take up
+//! to half a second, however, which would stall a worker's other clients. Slow libraries are
+//! therefore loaded by another thread into a pool of spare interpreters, which workers only borrow.
 
 use std::collections::VecDeque;
 
@@ -19,15 +19,15 @@ use super::with_interpreter;
 /// Maximum number of spare interpreters. Each can have many libraries.
 const MAX_SPARE: usize = 8;
 
-/// The spare interpreters, the least recently used one first.
+/// A pool of spare interpreters for slow libraries, ordered from least to most recently used.
 #[derive(Default)]
 pub(crate) struct LibraryInterpreters(Mutex<VecDeque<CountedInterpreter>>);
 
 impl LibraryInterpreters {
-    /// Calls `work` with an interpreter that has the library.
+    /// Calls `work` with an interpreter in which the library is loaded.
     ///
     /// # Errors
-    /// If the library cannot be loaded. On a worker, also if that would take long.
+    /// Fails if the library cannot be loaded or, on a worker, if loading it would take too long.
     pub fn with<R>(
         &self,
         config: &LiveConfig,
@@ -47,12 +47,13 @@ impl LibraryInterpreters {
         if !interpreter.is_large() && spare.len() < MAX_SPARE {
             spare.push_back(interpreter);
         }
-        // Before an interpreter is freed.
+        // Release the lock before any discarded interpreter is freed.
         drop(spare);
         outcome
     }
 
-    /// `None` if the caller is to create an interpreter.
+    /// Takes a spare interpreter for the library, or returns `None` if the caller should create a
+    /// new one.
     fn take(
         &self,
         loaded: &Loaded,
@@ -69,6 +70,7 @@ impl LibraryInterpreters {
 }
 
 fn load(interpreter: &mut Interpreter, loaded: &Loaded) -> CommandResult {
-    // It was loaded before, so only a lack of memory or time can fail it.
+    // The library has loaded successfully before, so a failure can only be due to a memory or time
+    // limit.
     load_again(interpreter, &loaded.library).map_err(|why| CommandError::because(why).into_limit())
 }

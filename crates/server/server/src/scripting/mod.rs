@@ -1,10 +1,10 @@
-//! Scripts and functions: what the server keeps of them, and the interpreters that run them. The
-//! commands are in `command::scripts` and `command::functions`.
+//! The server's state for scripts and functions, and the interpreters that run them. The commands
+//! themselves are in `command::scripts` and `command::functions`.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `running` | the scripts that run for long, for `SCRIPT KILL` and `FUNCTION STATS` |
-//! | `functions` | the libraries of functions |
+//! | `running` | long-running scripts, for `SCRIPT KILL` and `FUNCTION STATS` |
+//! | `functions` | function libraries |
 //! | `interpreters` | the interpreters that have loaded these libraries |
 //! | `cache` | the scripts that clients can run by their hash |
 //! | `counted` | the total memory of all interpreters |
@@ -29,40 +29,41 @@ pub(crate) use self::counted::interpreter_memory;
 use self::interpreters::LibraryInterpreters;
 use self::running::RunningScripts;
 
-/// Stack size of threads that run scripts: JSON may be nested 1000 levels deep.
+/// Stack size in bytes of the threads that run scripts. It is large because JSON may be nested 1000
+/// levels deep.
 pub(crate) const STACK_SIZE: usize = 8 << 20;
 
 /// Maximum length of a script that is compiled on a worker, in bytes.
 pub(crate) const COMPILED_ON_WORKER: usize = 64 << 10;
 
 thread_local! {
-    /// Scripts are compiled once for each thread that runs them.
+    /// This thread's Lua interpreter. Each thread compiles a script once, when it first needs it.
     static INTERPRETER: Cell<Option<CountedInterpreter>> = const { Cell::new(None) };
 }
 
-/// The scripts of a server.
+/// A server's script cache, running scripts and library interpreters.
 #[derive(Default)]
 pub struct Scripting {
     scripts: RwLock<ScriptCache>,
     pub(crate) running: RunningScripts,
     pub(crate) libraries: LibraryInterpreters,
-    /// The numbers of `math.random`.
+    /// The random number generator behind Lua's `math.random`.
     pub(crate) random: Random,
 }
 
 impl Scripting {
-    /// The script with this hash, in any case.
+    /// Looks up a cached script by its SHA-1 digest, ignoring case.
     pub fn find(&self, sha: &[u8]) -> Option<Arc<Script>> {
         let digits: &[u8; 40] = sha.try_into().ok()?;
         let cache = self.scripts.read();
-        // Nearly all clients send lower case.
+        // Try an exact match first, because nearly all clients send the digest in lowercase.
         cache.find(digits).or_else(|| cache.find(digits.to_ascii_lowercase())).cloned()
     }
 
-    /// Adds a script, unless it is known.
+    /// Adds a script to the cache if it is not already there, and returns it.
     ///
     /// # Errors
-    /// If it cannot be compiled, or if loaded scripts take too much memory.
+    /// Fails if the script does not compile, or if the loaded scripts would use too much memory.
     pub fn add(
         &self,
         config: &LiveConfig,
@@ -81,7 +82,8 @@ impl Scripting {
         }
         drop(cache);
         let script = Arc::new(Script::new(body).map_err(CommandError::because)?);
-        // Long scripts are compiled where others do not wait for that: on the thread that runs them.
+        // A large `EVAL` script is compiled later, on the thread that runs it, so that other
+        // clients are not delayed.
         if reason == Reason::Loaded || !is_long(&script) {
             let compiled = with_interpreter(config, |interpreter| interpreter.compile(&script))?;
             compiled.map_err(CommandError::because)?;
@@ -91,19 +93,19 @@ impl Scripting {
         Ok(script)
     }
 
-    /// Forgets all scripts.
+    /// Removes all scripts from the cache.
     pub fn flush(&self) {
         *self.scripts.write() = ScriptCache::default();
     }
 
-    /// The number of scripts, and the bytes of memory that they take.
+    /// Returns the number of cached scripts and their memory use in bytes.
     pub fn size(&self) -> (usize, usize) {
         let cache = self.scripts.read();
         (cache.len(), cache.memory())
     }
 }
 
-/// Whether compiling a script would keep a worker from its clients.
+/// Returns whether a script is too large to compile on a worker without delaying its clients.
 pub(crate) fn is_long(script: &Script) -> bool {
     script.body().len() > COMPILED_ON_WORKER
 }
@@ -113,18 +115,21 @@ const FULL: CommandError = CommandError::limit(
     "ERR The scripts of SCRIPT LOAD take a quarter of script-memory-limit; SCRIPT FLUSH removes them",
 );
 
-/// Calls `work` with the interpreter of this thread.
+/// Calls `work` with this thread's interpreter.
 ///
 /// # Errors
-/// If the interpreter cannot be created, or `work` panics. The next call gets a new interpreter then.
+/// Fails if the interpreter cannot be created or `work` panics. The next call then gets a new
+/// interpreter.
 pub(crate) fn with_interpreter<R>(
     config: &LiveConfig,
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
-    // It is taken out, as a command of a script may load a library, which needs another interpreter.
+    // Take the interpreter out of its slot, because a script's command may load a library, which
+    // needs another interpreter.
     let mut current = INTERPRETER.take().map_or_else(|| CountedInterpreter::new(config), Ok)?;
     let result = current.run(work)?;
-    // A new one is cheaper than one without free memory.
+    // Drop an interpreter that has grown large, because a new one is cheaper than one with little
+    // free memory.
     if !current.is_large() {
         INTERPRETER.set(Some(current));
     }

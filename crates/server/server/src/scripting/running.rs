@@ -1,4 +1,4 @@
-//! The scripts that run for long.
+//! Tracks long-running scripts, so that they can be inspected and killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,9 +21,9 @@ pub(crate) struct Running {
     pub kind: Kind,
     /// The hash of the script, or the name of the function.
     pub name: String,
-    /// The request that has started it.
+    /// The request that started the script.
     pub request: OwnedRequest,
-    /// By the monotonic clock.
+    /// When the script started, on the monotonic clock.
     pub since: Duration,
     is_killed: AtomicBool,
     has_written: AtomicBool,
@@ -41,7 +41,7 @@ impl Running {
         }
     }
 
-    /// The error reply of the script, if it was killed.
+    /// Returns the script's error reply if it has been killed.
     pub fn killed(&self) -> Option<String> {
         let text =
             || format!("ERR Script killed by user with SCRIPT KILL... script: {}", self.name);
@@ -56,7 +56,7 @@ impl Running {
 #[derive(Debug, Default)]
 pub(crate) struct RunningScripts(Mutex<Vec<Arc<Running>>>);
 
-/// Removes a script from the list when it ends.
+/// A guard that unregisters a running script on drop.
 pub(crate) struct Listed<'r> {
     list: &'r RunningScripts,
     running: Arc<Running>,
@@ -81,15 +81,15 @@ impl RunningScripts {
         Listed { list: self, running: Arc::clone(running) }
     }
 
-    /// The script that has run for the longest time.
+    /// Returns the script that has been running the longest.
     pub fn oldest(&self) -> Option<Arc<Running>> {
         self.0.lock().first().cloned()
     }
 
-    /// Ends the oldest script or function that has written nothing.
+    /// Kills the oldest running script or function that has not written anything.
     ///
     /// # Errors
-    /// If there is none.
+    /// Fails if nothing of the given kind can be killed.
     pub fn kill(&self, kind: Kind) -> Result<(), CommandError> {
         let running = self.0.lock();
         if running.is_empty() {
@@ -106,7 +106,7 @@ impl RunningScripts {
     }
 }
 
-/// The error for commands that need the keys of a script that runs too long.
+/// Returns the `BUSY` error for commands whose keys are locked by a long-running script.
 pub(crate) fn busy(kind: Kind) -> CommandError {
     CommandError::text(match kind {
         Kind::Script => {

@@ -1,4 +1,5 @@
-//! Slows the writers of keys whose index is behind, so that a search need not catch up for long.
+//! Applies backpressure to writes whose search index is lagging, so that searches do not wait long
+//! for it to catch up.
 
 use std::time::Duration;
 
@@ -9,12 +10,13 @@ use aryavarth_indexer::Indexer;
 use aryavarth_resp::Args;
 use aryavarth_topology::Database;
 
-/// Maximum delay of a request. Clients have timeouts.
+/// Maximum time by which backpressure delays a request, to stay within client timeouts.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// Only so many keys of a request are compared with the prefixes.
+/// Maximum number of a request's keys that are checked against the index prefixes.
 const COMPARED_KEYS: usize = 16;
 
-/// Until when a write should wait, if at all. It has arrived at `read_at`, by the monotonic clock.
+/// Returns the time until which a write should be delayed, if at all. `read_at` is when it arrived,
+/// on the monotonic clock.
 #[cold]
 pub(crate) fn delays_until(
     indexer: &Indexer,

@@ -1,4 +1,4 @@
-//! What a search takes from its connection: the writes that it must see.
+//! Captures the connection state that a search needs, in particular the writes that it must see.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const IN_SHARDED_TRANSACTION: CommandError = CommandError::limit(
     "ERR a search reads all shards, and a transaction or a script only one: send it by itself",
 );
 
-/// What a command needs to see the writes that a read of a key would see.
+/// Builds the context in which a search sees the same writes as an ordinary read would.
 pub(crate) fn call_of(
     cx: &mut ServerContext<'_, '_>,
     definition: &Definition,
@@ -30,7 +30,8 @@ pub(crate) fn call_of(
     let holds_keys = cx.mode == Mode::Transaction;
     // A transaction or script runs in its own turn, so `read_at` is its start.
     let delays_since = if holds_keys { cx.turn.read_at } else { began };
-    // The part of another node's search runs on one of the few threads for all jobs.
+    // A partial search for another node always counts as delaying others, because it occupies one
+    // of the few general job threads.
     let always_delays = holds_keys || cx.session.sender() == Sender::Node;
     let access = &cx.turn.access;
     let is_replicated = data.cluster().is_some() && !data.is_sharded();
@@ -43,7 +44,8 @@ pub(crate) fn call_of(
         shard: (is_replicated && !access.holds_records_lock()).then_some(queue_id),
         is_loading: match (cx.session.sender(), access.source()) {
             (Sender::Server, _) => None,
-            // A replacement of the data does not wait for these searches.
+            // A dataset replacement does not wait for these searches, so they must check for
+            // incomplete data themselves.
             (Sender::Node, _) | (_, Source::Follower) => Some(cx.server().loading.flag()),
             _ => Some(cx.server().loading.refusal_flag()),
         },

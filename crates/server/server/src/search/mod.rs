@@ -1,5 +1,5 @@
-//! How commands read search indexes, which the crate `indexer` keeps. The definitions are stored with the
-//! libraries of functions.
+//! Lets commands query the search indexes that the indexer maintains. Index definitions are stored
+//! in the catalog, together with the function libraries.
 
 pub(crate) mod backpressure;
 pub(crate) mod call;

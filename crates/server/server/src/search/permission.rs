@@ -1,4 +1,4 @@
-//! Who may read an index, and who may change its definition.
+//! Checks a user's permission to query a search index or change its definition.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ const MAY_NOT_CHANGE: CommandError = CommandError::text(
 
 /// The permissions with which a command runs.
 pub(crate) struct Permissions {
-    /// `None` if everything is allowed.
+    /// The user whose permissions apply, or `None` if everything is allowed.
     user: Option<Arc<User>>,
     spec: &'static Spec,
     commands: CommandList,
@@ -40,12 +40,12 @@ impl Permissions {
         user.is_none_or(|user| prefixes.all(|it| user.permits_prefix(self.spec, it, access)))
     }
 
-    /// Fails unless the user may read all keys that an index may have.
+    /// Checks that the user may read all keys that the index could cover.
     pub fn check_read(&self, definition: &Definition) -> CommandResult {
         if self.cover(definition, KeyFlags::ACCESS) { Ok(()) } else { Err(MAY_NOT_QUERY) }
     }
 
-    /// Fails unless the user may read and write all keys that an index may have.
+    /// Checks that the user may read and write all keys that the index could cover.
     pub fn check_change(&self, definition: &Definition) -> CommandResult {
         let needed = [KeyFlags::ACCESS, KeyFlags::DELETE];
         if needed.into_iter().all(|access| self.cover(definition, access)) {
@@ -55,7 +55,8 @@ impl Permissions {
         }
     }
 
-    /// Applies `change`. Fails unless the user may change each index whose names or schema differ.
+    /// Applies `change` to the catalog, and fails unless the user may modify every index whose
+    /// names or schema changed.
     pub fn guard(
         &self,
         catalog: &mut Catalog,
@@ -63,7 +64,8 @@ impl Permissions {
     ) -> CommandResult {
         let before = catalog.clone();
         change(catalog)?;
-        // A duplicate name would stay hidden, and take effect when the first index is dropped.
+        // Reject duplicate names, which would stay hidden and take effect when the first index is
+        // dropped.
         let duplicates = &catalog.ambiguous_names() - &before.ambiguous_names();
         if let Some(name) = duplicates.first().filter(|_| self.user.is_some()) {
             let name = name.escape_ascii();
@@ -83,8 +85,8 @@ impl Permissions {
         Ok(())
     }
 
-    /// As [`guard`](Permissions::guard), for a command that brings whole entries. The user must also be
-    /// allowed to make each change by its usual command.
+    /// Like [`guard`](Permissions::guard), for a command that supplies whole catalog entries. The
+    /// user must also be allowed to run the command that would normally make each change.
     pub fn guard_entries(
         &self,
         catalog: &mut Catalog,

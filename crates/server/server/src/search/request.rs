@@ -1,11 +1,13 @@
-//! A command that reads an index. In a sharded cluster it asks the leaders of all shards. Each node has one
-//! index for all its replicas, and answers for the slots that the request names.
+//! Runs commands that query a search index. In a sharded cluster, the query is sent to the leaders
+//! of all shards. Each node keeps one index for all its replicas, and answers only for the slots
+//! named in the request.
 //!
 //! ```text
 //!  FT._PART definition count word … shard …      the words are a command; a shard is `id:first-last`
 //! ```
 //!
-//! The request has the whole definition, as a node may not know of a new index yet.
+//! The request carries the complete index definition, because a node may not know about a new index
+//! yet.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +30,7 @@ use crate::proxy::replay::{Duty, Leaders};
 use crate::run::ServerContext;
 use crate::server::Server;
 
-/// How long a request is repeated while shards move or have no leader.
+/// How long a search is retried while shards are moving or have no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -76,7 +78,7 @@ pub(crate) struct SearchRequest {
     pub words: OwnedRequest,
 }
 
-/// Runs `answer` on another thread.
+/// Prepares a search request and passes it to `answer` on another thread.
 pub(crate) fn ask(
     cx: &mut ServerContext<'_, '_>,
     operation: IndexOperation,
@@ -84,7 +86,8 @@ pub(crate) fn ask(
     reply: &mut Reply<'_>,
     answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    // For the copy of the request, which waits for a thread, and for lists of its arguments.
+    // Charge for the copy of the request that waits for a thread, and for the lists built from its
+    // arguments.
     let bytes = args.bytes() + args.len() * OVERHEAD;
     if !cx.server().data.charge(cx.session.sender()).take(bytes) {
         return Err(NO_MEMORY);
@@ -123,7 +126,7 @@ impl SearchRequest {
         self.call.begin(&server.data, defaults(server).timeout)
     }
 
-    /// Begins a search or an aggregation. Its parsed form counts as memory of the call.
+    /// Parses and begins a search or aggregation. The parsed query counts toward the call's memory.
     pub fn parse<'q>(
         &'q self,
         words: Args<'_>,
@@ -135,7 +138,8 @@ impl SearchRequest {
         } else {
             Request::search
         };
-        // Its own timeout is known only after the parsing.
+        // A query's own `TIMEOUT` is known only after parsing, so the default timeout must not
+        // apply until then.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
         let parse = || parse(&self.definition.schema, words.from(2), defaults, &running.host());
@@ -168,7 +172,7 @@ impl SearchRequest {
             .read(indexer, &self.definition, |index, host| index.search(request, Part::Whole, host))
     }
 
-    /// The tags of `FT.TAGVALS`. For another command, the keys of the index.
+    /// Returns the tag values for `FT.TAGVALS`, or the index's keys for any other command.
     pub fn names(
         &self,
         server: &Arc<Server>,
@@ -197,7 +201,7 @@ impl SearchRequest {
     }
 }
 
-/// Lasts while its search does.
+/// Permits requests to other shard leaders for as long as the search is still running.
 pub(crate) struct DuringSearch<'h>(pub &'h dyn Host);
 
 impl Duty for DuringSearch<'_> {
@@ -210,10 +214,11 @@ impl Duty for DuringSearch<'_> {
     }
 }
 
-/// The replies of leaders that cover each slot once. `None` unless the cluster is sharded.
+/// Sends a search to the shard leaders and returns replies that cover each slot exactly once, or
+/// `None` if the cluster is not sharded.
 ///
 /// # Errors
-/// If a shard does not answer: a part of the results would look like all.
+/// Fails if any shard does not answer, because partial results would look complete.
 pub(crate) fn ask_shards(
     server: &Arc<Server>,
     search: &SearchRequest,

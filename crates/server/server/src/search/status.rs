@@ -1,4 +1,5 @@
-//! The states of the defined indexes on this node, for `INFO`, metrics, readiness and the choice of leaders.
+//! Reports the status of this node's search indexes, for `INFO`, metrics, readiness checks and
+//! leader selection.
 
 use std::time::Duration;
 
@@ -8,20 +9,20 @@ use aryavarth_settings::Switch;
 
 use crate::server::Server;
 
-/// An index with more unread keys counts as being built, as after a Raft snapshot. Backpressure keeps
-/// the backlog of ordinary writes far below this.
+/// An index with more unprocessed keys than this counts as still building, as it is after a Raft
+/// snapshot. Backpressure keeps the backlog from ordinary writes far lower.
 const MAX_PENDING: usize = 20_000;
-/// The same for the time that these keys will take.
+/// An index counts as still building if processing its backlog would take longer than this.
 const MAX_LAG: Duration = Duration::from_secs(10);
 
-/// The name and the status of each index.
+/// Returns the name and status of each index.
 pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
     let catalog = server.known_catalog();
     let status = |definition| server.search.find(definition).map(|index| index.status());
     catalog.indexes.values().map(|it| (it.name.clone(), status(it).unwrap_or_default())).collect()
 }
 
-/// Whether searches would wait or fail if this node led.
+/// Returns whether searches would succeed, wait or fail if this node were the leader.
 pub(crate) fn of_node(server: &Server) -> SearchState {
     let is_loading = matches!(server.loaded_catalog(), Ok(None));
     let indexes = of_indexes(server);
@@ -38,14 +39,15 @@ pub(crate) fn of_node(server: &Server) -> SearchState {
     }
 }
 
-/// Whether this node is building the index with this name or alias.
+/// Returns whether this node is still building the index with this name or alias.
 pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
     let index = server.known_catalog().find_index(name).and_then(|it| server.search.find(it));
     index.is_some_and(|index| index.status().is_building())
 }
 
-/// Which index keeps a server that has just started from being ready. Once none does, later ones do not
-/// count: `FT.CREATE` would make all nodes unready at once. Nor do those for which waiting would not help.
+/// Describes the index that keeps a newly started server from being ready, if any. Indexes built
+/// after it first becomes ready are ignored, because `FT.CREATE` would otherwise make all nodes
+/// unready at the same time. So are those for which waiting would not help.
 pub(crate) fn unfinished_start(server: &Server) -> Option<String> {
     if server.search.has_started() || server.config.current().search_indexing == Switch::No {
         return None;

@@ -1,4 +1,5 @@
-//! The bytes of a client of the Sentinel port. Anybody may connect, so all of them are bounded.
+//! Buffered I/O for one client of the Sentinel port. Anyone may connect, so all buffers are
+//! bounded.
 //!
 //! ```text
 //!  socket ─ read, unless replies wait ─▶ input ─▶ session ─▶ output ─▶ socket
@@ -18,21 +19,21 @@ use super::session::{After, Environment, Session};
 const MAX_REQUEST: usize = 16 << 10;
 const LIMITS: Limits =
     Limits { arguments: 128, bulk: MAX_REQUEST, inline: MAX_REQUEST, caller: Caller::Known };
-/// Bytes that are read in one turn, before other connections are served.
+/// Maximum bytes read from one connection before the others are served.
 const READ_SIZE: usize = 2 << 10;
-/// No further request is run while so many bytes of replies wait.
+/// Request processing pauses while at least this many bytes of replies are unsent.
 const BACKPRESSURE: usize = 8 << 10;
-/// A subscriber is disconnected if the socket leaves so many bytes unsent.
+/// A subscriber is disconnected if more than this many bytes remain unsent.
 const MAX_UNSENT: usize = 64 << 10;
 
-/// When a connection needs its next turn.
+/// When the event loop should next serve a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextTurn {
-    /// When its socket reports an event.
+    /// Serve the connection when its socket reports an event.
     OnEvent,
-    /// At this time of the monotonic clock, which may have passed.
+    /// Serve the connection at this time on the monotonic clock, which may already have passed.
     At(Duration),
-    /// It must be closed.
+    /// The connection must be closed.
     Never,
 }
 
@@ -42,11 +43,11 @@ pub struct Connection {
     decoder: Decoder,
     input: Vec<u8>,
     output: Vec<u8>,
-    /// Whether the connection ends once its output is sent.
+    /// Whether to close the connection once its output has been sent.
     is_closing: bool,
     /// No request is run before this time.
     delayed_until: Duration,
-    /// The time of the last complete request, or of the start.
+    /// When the last complete request arrived, or when the connection was opened.
     pub last_request: Duration,
 }
 
@@ -77,7 +78,8 @@ impl Connection {
 
     fn try_turn(&mut self, env: &Environment<'_>) -> io::Result<NextTurn> {
         let wants_input = self.run_requests(env);
-        // The handshake of TLS advances only by reading, also that of a refused client.
+        // Keep reading during a TLS handshake, which cannot progress otherwise, even if the client
+        // is being rejected.
         if !self.send()? && !self.socket.is_handshaking() {
             return Ok(NextTurn::OnEvent);
         }
@@ -95,14 +97,14 @@ impl Connection {
             Ok(length) => self.input.extend_from_slice(&bytes[..length]),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-            // If the handshake has just ended, a refusal can be sent now.
+            // If the handshake has just completed, the rejection can now be sent.
             Err(_) if self.is_closing && !self.socket.is_handshaking() => {}
             Err(_) => return Ok(NextTurn::OnEvent),
         }
         Ok(NextTurn::At(Duration::ZERO))
     }
 
-    /// Returns whether all complete requests have been run.
+    /// Runs the buffered requests, and returns whether all complete ones have been run.
     fn run_requests(&mut self, env: &Environment<'_>) -> bool {
         let mut start = 0;
         let wants_input = loop {
@@ -126,14 +128,16 @@ impl Connection {
         };
         self.input.drain(..start);
         if start > READ_SIZE || !wants_input {
-            // A long inline request may have had thousands of words.
+            // Reset the decoder to free its memory, because a long inline request may have had
+            // thousands of arguments.
             self.decoder = Decoder::default();
             self.input.shrink_to(READ_SIZE);
         }
         wants_input
     }
 
-    /// Sends the events to which the client has subscribed. Returns whether the connection stays.
+    /// Sends the events to which the client has subscribed. Returns `false` if the connection must
+    /// be closed.
     pub fn publish(&mut self, events: &[Event]) -> bool {
         if self.is_closing || self.session.subscriptions.is_empty() {
             return true;
@@ -142,7 +146,8 @@ impl Connection {
         self.send().is_ok() && self.output.len() <= MAX_UNSENT
     }
 
-    /// Returns whether all output was sent. If not, the socket reports when it accepts more.
+    /// Writes pending output and returns whether all of it was sent. If not, the socket signals
+    /// when it is writable again.
     fn send(&mut self) -> io::Result<bool> {
         let mut sent = 0;
         while sent < self.output.len() {

@@ -1,11 +1,11 @@
-//! The thread of the Sentinel port.
+//! The event loop that serves the Sentinel port.
 //!
 //! ```text
 //!  wait ─▶ read the overview ─▶ publish what has changed ─▶ accept ─▶ a turn for each connection
 //! ```
 //!
-//! Every reply comes from an overview that was read just before. While clients are connected, the
-//! loop also wakes every [`WATCH_INTERVAL`] for their events: nothing signals the end of a lease.
+//! Every reply is based on a freshly read overview. While clients are connected, the loop also
+//! wakes every [`WATCH_INTERVAL`] to publish events, because nothing signals the expiry of a lease.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,14 +26,15 @@ use super::queries::Queries;
 use super::session::{Environment, Session};
 use crate::server::Server;
 
-/// The longest delay of an event.
+/// How often the cluster state is polled, which bounds the delay of an event.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause after a failed accept, for example with too many open files.
+/// Backoff after a failed accept, for example when there are too many open files.
 const RESPITE: Duration = Duration::from_millis(100);
-/// Connections that a listener accepts before the others are served.
+/// Maximum number of connections that a listener accepts before existing ones are served.
 const ACCEPTS_PER_TURN: usize = 32;
 
-/// All other tokens are ids of connections, which are never used again.
+/// The token of the shutdown waker. Tokens above `LISTENERS` are connection IDs, which are never
+/// reused.
 const STOP: Token = Token(0);
 const LISTENERS: Token = Token(1);
 
@@ -46,13 +47,13 @@ pub struct EventLoop {
     listeners: Vec<Listener>,
     connections: BTreeMap<Token, Connection>,
     last_token: Token,
-    /// What needs a turn without a further event, and from when on.
+    /// The tokens that must be served even without a new event, and when each becomes due.
     due: BTreeMap<Token, Duration>,
     announcer: Announcer,
 }
 
 impl EventLoop {
-    /// Also returns the waker that ends the loop.
+    /// Creates the event loop, along with a waker that stops it.
     pub fn new(
         server: Arc<Server>,
         mut listeners: Vec<Listener>,
@@ -93,7 +94,8 @@ impl EventLoop {
             }
             let config = self.server.config.current();
             if password != config.sentinel_password {
-                // This port has no `CLIENT KILL` to end logins that used the old password.
+                // Close all connections, because this port has no `CLIENT KILL` to end sessions
+                // that used the old password.
                 password = config.sentinel_password.clone();
                 self.connections.clear();
             }
@@ -133,7 +135,7 @@ impl EventLoop {
         }
     }
 
-    /// How long the loop may wait for an event.
+    /// Returns how long the loop may block waiting for an event.
     fn timeout(&self) -> Option<Duration> {
         let due = self.due.values().min().map(|time| time.saturating_sub(clock::monotonic()));
         let watch = (!self.connections.is_empty()).then_some(WATCH_INTERVAL);

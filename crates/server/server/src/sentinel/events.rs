@@ -1,4 +1,4 @@
-//! Events for subscribers: the differences between two overviews, in the words of Sentinel.
+//! Translates the differences between two cluster overviews into Sentinel events for subscribers.
 //!
 //! ```text
 //!  +switch-master   NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
@@ -53,17 +53,17 @@ pub struct Event {
     pub message: String,
 }
 
-/// What subscribers have been sent so far.
+/// Tracks the cluster state that subscribers were last told about, in order to publish changes.
 #[derive(Debug, Default)]
 pub struct Announcer {
     overview: Overview,
-    /// The last master that was up. A new leader may be known for a moment before it answers.
+    /// The last master that was up. A new leader may be known briefly before it starts responding.
     master: Option<Address>,
     is_master_down: bool,
 }
 
 impl Announcer {
-    /// The events that lead to `now`.
+    /// Updates the announced state to `now`, and returns the events that describe the change.
     pub fn advance(&mut self, now: &Overview, names: &[MasterName]) -> Vec<Event> {
         let mut events = Vec::new();
         if *now == self.overview {
@@ -84,7 +84,8 @@ impl Announcer {
         let has_switched = self.master.as_ref() != Some(master);
         let of_master = format!("master {name} {}", words(master));
         if has_switched {
-            // The first leader that a node learns of is no switch: clients would reconnect in vain.
+            // The first leader that a node learns of is not announced as a switch, because clients
+            // would reconnect needlessly.
             if let Some(old) = &self.master {
                 publish(Channel::SwitchMaster, format!("{name} {} {}", words(old), words(master)));
             }
@@ -96,9 +97,11 @@ impl Announcer {
             publish(Channel::ObjectivelyUp, of_master);
         }
         let suffix = format!("@ {name} {}", words(master));
-        // After a switch, all replicas are new ones. node-redis looks for the leader only then.
+        // After a switch, announce all replicas as new, because only that makes node-redis look up
+        // the leader.
         let replicas_before = if has_switched { &[] } else { self.overview.replicas.as_slice() };
-        // Until its successor answers, the old leader is the master for subscribers.
+        // Until the new leader responds, subscribers still regard the old one as the master, so it
+        // is not announced as a replica.
         for replica in now.replicas.iter().filter(|replica| replica.address != *master) {
             let message = format!("slave {} {} {suffix}", replica.address, words(&replica.address));
             for channel in changes(replicas_before, replica, Channel::NewReplica) {
@@ -114,7 +117,8 @@ impl Announcer {
     }
 }
 
-/// The channels on which an instance is reported: `new` if it is not among those `before`.
+/// Returns the channels on which to report an instance: `new` if it is not in `before`, plus any
+/// change in its health.
 fn changes(before: &[Instance], now: &Instance, new: Channel) -> impl Iterator<Item = Channel> {
     let before = before.iter().find(|before| before.address == now.address);
     let health = match (before.map_or(Health::Up, |before| before.health), now.health) {

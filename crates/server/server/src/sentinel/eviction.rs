@@ -1,13 +1,13 @@
-//! Chooses the connection that makes room for a new one. If new ones were refused instead, idle
-//! connections could keep all clients from finding the leader.
+//! Chooses which connection to evict to make room for a new one. If new connections were rejected
+//! instead, idle ones could prevent all clients from finding the leader.
 //!
-//! Each criterion decides only among the connections that are equal by those before it:
+//! The preferences are applied in order, each breaking ties in the previous one:
 //!
-//! 1. It has not logged in.
-//! 2. It is no subscriber: these are idle by design, and would miss a failover. If subscribers leave
-//!    too little room for other clients, it is a subscriber instead.
-//! 3. Its network has the most connections.
-//! 4. It was idle longest.
+//! 1. A connection that has not authenticated.
+//! 2. A non-subscriber, because subscribers are idle by design and would miss a failover. This is
+//!    reversed if subscribers leave too little room for other clients.
+//! 3. A connection from the network with the most connections.
+//! 4. The connection that has been idle the longest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +20,7 @@ use super::connection::Connection;
 /// One connection in this many is reserved for clients that do not subscribe.
 const RESERVED_ONE_IN: usize = 16;
 
-/// The connection to close. `None` if there are none.
+/// Returns the connection to evict, or `None` if there are no connections.
 pub fn victim(connections: &BTreeMap<Token, Connection>) -> Option<Token> {
     let subscribes = |it: &Connection| !it.session.subscriptions.is_empty();
     let network = |it: &Connection| network_of(it.session.address);

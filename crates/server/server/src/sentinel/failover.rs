@@ -1,4 +1,5 @@
-//! `SENTINEL FAILOVER`: checks the permission, and hands the leadership over in a task.
+//! Implements `SENTINEL FAILOVER`, which checks the client's permission and transfers leadership in
+//! a background task.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,11 +17,12 @@ use crate::command::registry;
 use crate::proxy::replicated::SHARD;
 use crate::server::Server;
 
-/// How long to try: a follower may be catching up, or the meta group changing its leader.
+/// How long to keep retrying a failover, for example while a follower catches up or the meta group
+/// changes its leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Gets the result of a handover, or the text of its error.
+/// Receives the result of a leadership transfer once it finishes.
 pub type Pending = OnceLock<Result<(), String>>;
 
 pub struct Failovers {
@@ -33,18 +35,19 @@ impl Failovers {
         Failovers { server, newest: RefCell::default() }
     }
 
-    /// Whether a client of the data port could move the leadership without a login.
+    /// Returns whether an unauthenticated client of the data port could transfer leadership.
     pub fn are_open(&self) -> bool {
         let login = self.server.acl.default_login();
         login.needs_no_authentication() && may_transfer(&login)
     }
 
-    /// The login of a user of the data port, if the user may move the leadership.
+    /// Authenticates a user of the data port, and returns the login if that user may transfer
+    /// leadership.
     pub fn operator(&self, user: &[u8], password: &PasswordDigest) -> Option<Login> {
         self.server.acl.log_in(user, password.clone()).ok().filter(may_transfer)
     }
 
-    /// Begins a handover. `change` is its line for the log.
+    /// Starts a leadership transfer. `change` is the entry to write to the audit log.
     pub fn begin(&self, change: Change) -> Result<Arc<Pending>, &'static str> {
         const NO_LEADER: &str = "NOGOODSLAVE This node knows no leader: ask another one";
         if self.newest.borrow().upgrade().is_some_and(|it| it.get().is_none()) {
@@ -67,7 +70,8 @@ impl Failovers {
     }
 }
 
-/// Returns when this node knows another leader than `from`.
+/// Requests a leadership transfer and waits, up to a timeout, until this node sees a leader other
+/// than `from`.
 async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<(), String> {
     let until = Instant::now() + TIMEOUT;
     let mut answer = None;

@@ -1,4 +1,4 @@
-//! A connection of the Sentinel port, for a fuzzer.
+//! Fuzz target for a connection to the Sentinel port.
 
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -16,7 +16,7 @@ use super::overview::{Health, Instance, Overview};
 use super::queries::Queries;
 use super::session::{Environment, Session};
 
-/// Sends the bytes in pieces, with a failover after each. Returns all replies and events.
+/// Sends `bytes` in chunks, simulating a failover after each one. Returns all replies and events.
 pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     let (mut client, socket) = UnixStream::pair().expect("the system has sockets");
     client.set_nonblocking(true).and(socket.set_nonblocking(true)).expect("they are open");
@@ -43,7 +43,7 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
                 now,
             };
             let next = connection.take_turn(&env);
-            // It ends with `WouldBlock`.
+            // The socket is non-blocking, so this read is expected to end with `WouldBlock`.
             let _ = client.read_to_end(&mut output);
             match next {
                 NextTurn::At(time) => now = now.max(time),
@@ -55,7 +55,7 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     output
 }
 
-/// Three nodes, of which the last is down.
+/// Builds an overview of three nodes, the last of which is down.
 fn overview(leader: u64) -> Overview {
     let instance = |node: u64| Instance {
         id: NodeName::of(ClusterId(7), NodeId(node)),

@@ -1,4 +1,5 @@
-//! The Sentinel port: it names the leader of a replicated server in the protocol of Redis Sentinel.
+//! The Sentinel port, through which clients discover the leader of a replicated server using the
+//! Redis Sentinel protocol.
 //!
 //! ```text
 //!  Raft group, heartbeats ─▶ overview ─┬─▶ queries: SENTINEL, ROLE, INFO ─▶ connection
@@ -7,19 +8,20 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `overview` | the leader and the other nodes, as this node knows them |
-//! | `events` | the differences between two overviews, as messages |
+//! | `overview` | this node's view of the leader and the other nodes |
+//! | `events` | turns the differences between two overviews into messages |
 //! | `queries` | `SENTINEL`, `ROLE`, `INFO` |
 //! | `failover` | `SENTINEL FAILOVER` |
-//! | `session` | all other commands, and the login |
-//! | `subscriptions` | the channels and patterns of a client |
-//! | `connection` | the bytes of a client, and their limits |
-//! | `event_loop` | the thread: it accepts and serves connections, and publishes events |
+//! | `session` | authentication and all other commands |
+//! | `subscriptions` | a client's channels and patterns |
+//! | `connection` | a client's buffers and their limits |
+//! | `event_loop` | the thread that accepts and serves connections, and publishes events |
 //!
 //! # Invariants
-//! - The port changes only the leader, for a user with the permission. It reads no data of clients.
-//! - It has a thread of its own: it answers while the workers are busy, and delays none of them.
-//! - The memory of a connection is bounded, and so is the number of connections.
+//! - The port reads no user data. The only thing it can change is the leader, and only for an
+//!   authorized user.
+//! - The port has its own thread, so it responds while the workers are busy and never delays them.
+//! - Both the number of connections and the memory of each are bounded.
 
 mod connection;
 mod event_loop;
@@ -46,14 +48,14 @@ use self::event_loop::EventLoop;
 use crate::error::{Error, Result};
 use crate::server::Server;
 
-/// The thread of the Sentinel port. It stops when this is dropped.
+/// A handle to the thread that serves the Sentinel port. Dropping it stops the thread.
 pub struct Sentinel {
     stop: Waker,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Sentinel {
-    /// Opens the port, if the settings name one.
+    /// Opens the Sentinel port if one is configured.
     pub fn start(server: &Arc<Server>) -> Result<Option<Sentinel>> {
         let config = server.config.current();
         if config.sentinel_port == 0 {
@@ -77,13 +79,14 @@ impl Sentinel {
 impl Drop for Sentinel {
     fn drop(&mut self) {
         if let (Ok(()), Some(thread)) = (self.stop.wake(), self.thread.take()) {
-            // The thread returns nothing.
+            // The thread has no result to check.
             let _ = thread.join();
         }
     }
 }
 
-/// Whether clients are sent to the port with TLS. Then the Sentinel port has TLS, too.
+/// Returns whether clients are directed to the TLS port, in which case the Sentinel port uses TLS
+/// too.
 fn announces_tls(config: &Config) -> bool {
     let announced = config.announce_address.as_ref();
     config.port == 0 || announced.is_some_and(|address| address.port() == config.tls_port)

@@ -1,8 +1,9 @@
-//! The leader and the other nodes, as this node knows them, in the terms of Sentinel.
+//! This node's view of the leader and the other nodes, expressed in Sentinel's terms.
 //!
 //! # Invariants
-//! - The master is up only if this node holds the lease, or follows a leader that sends heartbeats
-//!   while a majority is reachable. Otherwise the last known leader is listed as down.
+//! - The master is reported as up only if this node holds the lease, or follows a leader that is
+//!   sending heartbeats while a quorum is reachable. Otherwise the last known leader is listed as
+//!   down.
 
 use aryavarth_node::{Authority, ClusterView, Clustered, SentinelAddresses};
 use aryavarth_topology::{
@@ -15,7 +16,7 @@ pub enum Health {
     Down,
 }
 
-/// The data port or the Sentinel port of a node.
+/// An endpoint reported to Sentinel clients: either the data port or the Sentinel port of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     pub id: NodeName,
@@ -25,18 +26,18 @@ pub struct Instance {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overview {
-    /// `None` until this node belongs to a cluster.
+    /// This node's name, or `None` until it belongs to a cluster.
     pub myself: Option<NodeName>,
     /// The last known leader.
     pub master: Option<Instance>,
-    /// All other nodes.
+    /// All nodes other than the last known leader.
     pub replicas: Vec<Instance>,
     /// The Sentinel ports of all nodes but this one.
     pub sentinels: Vec<Instance>,
-    /// The number of nodes that vote on the leader, and how many of them answer.
+    /// The number of nodes that vote in leader elections.
     pub voters: usize,
     pub reachable_voters: usize,
-    /// The newest term that this node knows; 0 if it has no replica.
+    /// The latest Raft term known to this node, or 0 if it holds no replica.
     pub term: u64,
 }
 
@@ -92,30 +93,32 @@ impl Overview {
         })
     }
 
-    /// The address to which clients may be sent.
+    /// Returns the address to direct clients to, or `None` if the leader is unknown or down.
     pub fn leader(&self) -> Option<&Address> {
         let master = self.master.as_ref().filter(|master| master.health == Health::Up);
         master.map(|master| &master.address)
     }
 
-    /// The number of votes that elect a leader.
+    /// Returns the number of votes needed to elect a leader.
     pub fn quorum(&self) -> usize {
         self.voters / 2 + 1
     }
 }
 
-/// The leader, unless this node has a reason to doubt that it still leads.
+/// Returns the leader, unless this node has reason to doubt that it still leads.
 fn current_leader(view: &ClusterView, shard: ShardId, authority: Authority) -> Option<NodeId> {
     let myself = view.myself?;
-    // The leader of the newest term that this node has learned of, also from other nodes.
+    // This is the leader of the latest term that this node has heard of, possibly through other
+    // nodes.
     let newest = view.leaders.get(&shard).copied();
     let is_out = view.outages.contains_key(&shard);
     let leader = match authority {
         Authority::Leads(_) => return Some(myself),
         Authority::Unsure => return None,
         Authority::Elsewhere(leader) => {
-            // Only voters of the meta group receive heartbeats. Other nodes need the summary to
-            // learn that they are cut off. Voters ignore it: it reports a new leader late.
+            // Only voters of the meta group receive heartbeats, so other nodes rely on the cluster
+            // summary to learn that they are cut off. Voters ignore the summary because it is slow
+            // to report a new leader.
             let meta = view.topology.as_deref()?.replicas(META_GROUP)?;
             newest.filter(|newest| *newest == leader && (meta.voters.contains(&myself) || !is_out))
         }

@@ -1,4 +1,5 @@
-//! `SENTINEL`, `ROLE` and `INFO`: the overview as replies. As in Redis, numbers are strings.
+//! Answers `SENTINEL`, `ROLE` and `INFO` from the cluster overview. As in Redis, numbers are sent
+//! as strings.
 
 use std::fmt::Write;
 
@@ -23,7 +24,7 @@ const HELP: &[(&str, &str)] = &[
 
 type Fields = Vec<(&'static str, String)>;
 
-/// What queries are answered from.
+/// The cluster state and master names from which Sentinel queries are answered.
 #[derive(Clone, Copy)]
 pub struct Queries<'a> {
     pub overview: &'a Overview,
@@ -44,7 +45,7 @@ impl<'a> Queries<'a> {
                     reply.bulk(leader.host().as_bytes());
                     reply.bulk(leader.port().to_string().as_bytes());
                 }
-                // Clients ask the next node then.
+                // A null reply makes clients try the next node.
                 None => reply.null_array(),
             },
             ("masters", 2) => {
@@ -113,7 +114,8 @@ impl<'a> Queries<'a> {
         self.names.iter().for_each(|name| reply.bulk(name.as_str().as_bytes()));
     }
 
-    /// `INFO [section …]`. `process` has the lines of the section `server` that vary.
+    /// Handles `INFO [section …]`. `process` contains the process-specific lines of the `server`
+    /// section.
     pub fn info(self, sections: Args<'_>, process: &str, clients: usize, reply: &mut Reply<'_>) {
         let is_wanted = |name: &str| {
             let is =
@@ -188,7 +190,7 @@ impl<'a> Queries<'a> {
     }
 }
 
-/// The fields that all kinds of instances have.
+/// Returns the fields common to masters, replicas and Sentinels.
 fn fields(name: String, kind: &str, instance: &Instance) -> Fields {
     let flags = match (instance.health, kind) {
         (Health::Up, _) => kind.to_owned(),

@@ -1,7 +1,8 @@
 //! The state of a client of the Sentinel port, and the commands that change it.
 //!
-//! Without `sentinel-password`, every login succeeds: many clients send the password of the data
-//! port here, too. Only `SENTINEL FAILOVER` checks it, within the limits on guesses of that port.
+//! Without `sentinel-password`, every login succeeds, because many clients also send their data
+//! port password here. Only `SENTINEL FAILOVER` verifies those credentials, subject to the data
+//! port's throttling of failed logins.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,30 +19,31 @@ use super::queries::Queries;
 use super::subscriptions::{By, Subscriptions};
 use crate::version::REDIS_VERSION;
 
-/// Maximum length of a client's name, and of its words in an error.
+/// Maximum length of a client name, or of an argument quoted in an error, in bytes.
 const MAX_TEXT: usize = 128;
-/// Maximum length of the user's name that a session keeps.
+/// Maximum length of a user name that a session stores, in bytes.
 const MAX_USER: usize = 1024;
-/// Interval between checks whether a failover has ended.
+/// How often to check whether a failover has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const NO_OPERATOR: &str = "NOPERM SENTINEL FAILOVER needs AUTH as a user of the data port with the \
                            permission 'cluster|transfer'";
 
-/// The text of the error, if a command fails. Then it has written no reply.
+/// The result of a Sentinel command. On failure, it holds the error text and no reply has been
+/// written.
 pub type Answer = Result<(), String>;
 
-/// What all commands of one turn of the event loop see.
+/// The state shared by all commands in one iteration of the event loop.
 pub struct Environment<'a> {
     pub queries: Queries<'a>,
     pub password: Option<&'a str>,
     pub failed_logins: &'a FailedLogins,
-    /// `None` without a server, in tests.
+    /// The handler for failover requests, or `None` in tests that have no server.
     pub failovers: Option<&'a Failovers>,
     /// The lines of `INFO server` about the process.
     pub process: &'a str,
     pub clients: usize,
-    /// By the monotonic clock.
+    /// The current time on the monotonic clock.
     pub now: Duration,
 }
 
@@ -50,7 +52,7 @@ pub struct Environment<'a> {
 pub enum After {
     Continue,
     Close,
-    /// The request is a failover, or a login after failed ones. It must be run again at this time.
+    /// Run the request again at this time, because it is a pending failover or a throttled login.
     RepeatAt(Duration),
 }
 
@@ -60,13 +62,14 @@ pub struct Session {
     pub address: IpAddr,
     protocol: Protocol,
     name: Option<Box<[u8]>>,
-    /// Whether the client has sent the right `sentinel-password`, or the login of an operator.
+    /// Whether the client has authenticated with `sentinel-password` or with an operator's
+    /// credentials.
     pub has_logged_in: bool,
     login_error: DelayedError,
-    /// The user and the password of the last login.
+    /// The user name and password digest from the last login.
     credentials: Option<(Box<[u8]>, PasswordDigest)>,
     failover: Option<Arc<Pending>>,
-    /// Set by a request that must wait. Its error is not sent.
+    /// When to retry the current request, if it must wait. Its error is then suppressed.
     repeat_at: Option<Duration>,
     pub subscriptions: Subscriptions,
 }
@@ -143,7 +146,8 @@ impl Session {
                      QUIT are allowed in this context"
                 ));
             }
-            // With Valkey's `COORDINATED`, the old leader takes part. Here it always does.
+            // Valkey's `COORDINATED` option involves the old leader in the failover, which is
+            // always the case here.
             ("sentinel", 2 | 3)
                 if rest.is(0, "FAILOVER") && (rest.len() == 2 || rest.is(2, "COORDINATED")) =>
             {
@@ -193,7 +197,8 @@ impl Session {
         Ok(())
     }
 
-    /// `SENTINEL FAILOVER name`. The request is repeated until the handover has ended.
+    /// Handles `SENTINEL FAILOVER name`. The request is rerun until the leadership transfer has
+    /// finished.
     fn fail_over(&mut self, name: &str, env: &Environment<'_>) -> Answer {
         if self.failover.is_none() {
             let failovers = env.failovers.ok_or(NO_OPERATOR)?;
@@ -210,7 +215,7 @@ impl Session {
         ended.and_then(|it| it.get().cloned()).unwrap_or(Err(String::new()))
     }
 
-    /// The name of the client's user, if it may move the leadership now.
+    /// Returns the client's user name if that user may currently transfer leadership.
     fn operator(&mut self, failovers: &Failovers, env: &Environment<'_>) -> Option<String> {
         if failovers.are_open() {
             return Some("default".to_owned());
@@ -283,7 +288,8 @@ impl Session {
                 self.name = client_name(&args[1])?;
                 reply.ok();
             }
-            // No command of this port shows the name and the version of the library.
+            // The library name and version are discarded, because no command on this port shows
+            // them.
             ("setinfo", 3) => reply.ok(),
             ("id" | "getname" | "setname" | "setinfo", _) => {
                 return Err(wrong_arity(&format!("client|{subcommand}")));
@@ -294,7 +300,7 @@ impl Session {
     }
 }
 
-/// `None` for the empty name. A long name is cut.
+/// Validates a client name, truncating it if necessary. Returns `None` for an empty name.
 fn client_name(name: &[u8]) -> Result<Option<Box<[u8]>>, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err(
@@ -304,7 +310,7 @@ fn client_name(name: &[u8]) -> Result<Option<Box<[u8]>>, String> {
     Ok((!name.is_empty()).then(|| name[..name.len().min(MAX_TEXT)].into()))
 }
 
-/// The beginning of a client's word, as text.
+/// Converts a client's argument to text, truncated for use in messages.
 pub fn printable(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(MAX_TEXT)]).into_owned()
 }

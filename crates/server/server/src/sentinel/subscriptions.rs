@@ -6,7 +6,8 @@ use aryavarth_types::glob::Pattern;
 use super::events::{Channel, Event};
 use super::session::Answer;
 
-/// Sentinel has about 40 channels, and the longest name has 37 bytes.
+/// Maximum subscriptions per connection. Redis Sentinel has about 40 channels, the longest with a
+/// 37-byte name.
 const MAX_SUBSCRIPTIONS: usize = 64;
 const MAX_NAME_LENGTH: usize = 128;
 
@@ -20,7 +21,7 @@ pub enum By {
 struct Subscription {
     by: By,
     name: Box<[u8]>,
-    /// The channels that it matches, so that no pattern is evaluated during a failover.
+    /// The matching channels, precomputed so that no pattern is evaluated during a failover.
     channels: Vec<Channel>,
 }
 
@@ -32,7 +33,7 @@ impl Subscriptions {
         self.0.is_empty()
     }
 
-    /// `SUBSCRIBE` and `PSUBSCRIBE`. Adds all names, or none.
+    /// Handles `SUBSCRIBE` and `PSUBSCRIBE`. Either all names are added or none are.
     pub fn subscribe(&mut self, by: By, names: Args<'_>, reply: &mut Reply<'_>) -> Answer {
         let new = names.iter().filter(|name| !self.has(by, name)).count();
         if self.0.len() + new > MAX_SUBSCRIPTIONS
@@ -59,7 +60,8 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// `UNSUBSCRIBE` and `PUNSUBSCRIBE`. Without names, removes all of that kind.
+    /// Handles `UNSUBSCRIBE` and `PUNSUBSCRIBE`. Without names, removes all subscriptions of that
+    /// kind.
     pub fn unsubscribe(&mut self, by: By, names: Args<'_>, reply: &mut Reply<'_>) {
         let word = if by == By::Name { "unsubscribe" } else { "punsubscribe" };
         let names: Vec<Box<[u8]>> = match names.is_empty() {

@@ -1,4 +1,4 @@
-//! Whom a node names as the leader, its events, and the replies of a fixed cluster.
+//! Tests of the Sentinel port: which node it reports as the leader, its events, and its replies.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -24,7 +24,8 @@ use super::session::{After, Environment, Session};
 
 const SHARD: ShardId = ShardId(1);
 
-/// The view of node `myself` among three nodes. Node 1 is the only voter, and the known leader.
+/// Builds the view that node `myself` has of a three-node cluster, in which node 1 is the only
+/// voter and the known leader.
 fn view(myself: u64) -> ClusterView {
     let node = |id| NewNode {
         id: NodeId(id),
@@ -65,13 +66,13 @@ fn a_leader_in_doubt_is_not_named() {
         assert_eq!(named(ClusterView { nodes: silent(), ..view(2) }, authority), None);
         assert_eq!(named(ClusterView { outages: outage(), ..view(2) }, authority), None);
     }
-    // Node 1 has heartbeats of its own, which are newer than the summary.
+    // Node 1 receives heartbeats directly, so it ignores the stale outage in the summary.
     let leaders = BTreeMap::from([(SHARD, NodeId(2))]);
     let elected = ClusterView { leaders, outages: outage(), ..view(1) };
     assert_eq!(named(elected, follows(2)), Some(7002));
 }
 
-/// Three nodes at the ports 1 to 3, of which `master` led last.
+/// Builds an overview of three nodes on ports 1 to 3, with `master` as the last known leader.
 fn overview(master: u64, down: &[u64]) -> Overview {
     let instance = |node: u64| Instance {
         id: aryavarth_topology::NodeName::of(ClusterId(7), NodeId(node)),
@@ -112,7 +113,7 @@ fn events_follow_a_failover() {
     assert_eq!(advance(2, &[]), ["-sdown slave h:1 h 1 @ mymaster h 2"]);
 }
 
-/// What a session needs around it.
+/// A test fixture that provides the environment for a Sentinel session.
 struct Port {
     overview: Overview,
     names: Vec<MasterName>,
@@ -139,7 +140,8 @@ impl Port {
         }
     }
 
-    /// The reply, with spaces for line ends; or what happens instead.
+    /// Runs a command and returns its reply with line breaks replaced by spaces, or "delayed" if it
+    /// must wait.
     fn ask(&self, session: &mut Session, line: &str) -> String {
         let request = OwnedRequest::of(line.split(' ').map(str::as_bytes));
         let mut output = Vec::new();
@@ -149,7 +151,7 @@ impl Port {
         }
     }
 
-    /// Each request must get a reply that begins with the text beside it.
+    /// Runs the requests in one session, and asserts that each reply starts with the expected text.
     fn expect(&self, dialogue: &[(&str, &str)]) {
         let mut session = session();
         for (request, beginning) in dialogue {
@@ -244,7 +246,7 @@ fn a_password_is_required_if_set_and_guesses_are_delayed() {
     port.expect(&[("HELLO 2 AUTH default secret", "delayed"), ("PING", "-NOAUTH")]);
 }
 
-/// A connection, and the end of its client. Neither blocks.
+/// Returns a connection and the client's end of its socket, both non-blocking.
 fn connected() -> (Connection, UnixStream) {
     let (ours, client) = UnixStream::pair().unwrap();
     [&ours, &client].iter().for_each(|end| end.set_nonblocking(true).unwrap());

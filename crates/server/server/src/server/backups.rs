@@ -11,10 +11,11 @@ use aryavarth_types::dump::ALL_SLOTS;
 use super::Server;
 
 impl Server {
-    /// Copies the store.
+    /// Copies the store to `directory`, provided that it holds the complete dataset.
     ///
     /// # Errors
-    /// The outer one if this node lacks a part of the cluster's data.
+    /// Returns the outer error if this node lacks part of the cluster's data, and the inner error
+    /// if the copy fails.
     pub(crate) fn copy_all_data(
         &self,
         directory: &Path,
@@ -25,7 +26,8 @@ impl Server {
         }
     }
 
-    /// The shard that owns `slot`, or without one, all that this node leads.
+    /// Begins a backup of the shard that owns `slot`, or of all shards that this node leads if
+    /// `slot` is `None`.
     pub(crate) fn begin_backups(&self, slot: Option<Slot>) -> Result<Vec<ShardBackup>, NoBackup> {
         match (&self.cluster, slot) {
             (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(slot)?]),
@@ -36,7 +38,8 @@ impl Server {
         }
     }
 
-    /// Checks that this node has led these shards without a break, and that none was split.
+    /// Checks that this node has led `shards` continuously since their backups began, and that none
+    /// has been split.
     pub(crate) fn check_backups(&self, shards: &[ShardBackup]) -> Result<(), NoBackup> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         shards.iter().try_for_each(|shard| cluster.check_backup(shard))

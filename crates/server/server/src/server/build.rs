@@ -41,10 +41,10 @@ use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
 use crate::tls::Tls;
 
-/// Most workers when their number is left to the server.
+/// Maximum number of workers when the count is chosen automatically.
 const MAX_WORKERS: usize = 8;
 
-/// The parts that differ between a single server and a node of a cluster.
+/// The components that differ between a standalone server and a cluster node.
 pub(crate) struct Parts {
     pub store: KvStore,
     pub write_queues: WriteQueues,
@@ -54,11 +54,11 @@ pub(crate) struct Parts {
     pub log_metrics: Arc<LogMetrics>,
 }
 
-/// Creates a server without threads. `commands` are all commands.
+/// Creates a server without starting any threads. `commands` is the complete command table.
 ///
 /// # Errors
-/// If the users of the settings are invalid, there are no random numbers, or the store cannot
-/// create the databases.
+/// Fails if the configured users are invalid, random numbers are unavailable, or the databases
+/// cannot be created.
 pub(crate) fn build(
     parts: Parts,
     commands: CommandList,
@@ -152,7 +152,7 @@ pub(crate) fn build(
     Ok(server)
 }
 
-/// Lets the change stream see each batch, if the store has one or needs one.
+/// Opens the change stream if the store has or needs one, and registers it to record every batch.
 fn open_changes(
     store: &KvStore,
     databases: &Arc<Databases>,
@@ -161,7 +161,8 @@ fn open_changes(
     loading: &Loading,
 ) -> Result<Option<Arc<ChangeStream>>> {
     let keep = config.changes_kept().unwrap_or_default();
-    // Each node of a cluster needs the keyspace, as another node may record changes.
+    // Every cluster node needs the change stream's keyspace, because another node may record
+    // changes.
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);
     }
@@ -176,13 +177,13 @@ fn open_changes(
 
 pub(crate) fn worker_count(config: &Config) -> usize {
     match config.io_threads {
-        // Half of the cores: the other half has clients, the committer and compaction to run.
+        // Use half of the cores, leaving the rest for clients, the committer and compaction.
         0 => std::thread::available_parallelism().map_or(1, |n| n.get() / 2).clamp(1, MAX_WORKERS),
         number => number as usize,
     }
 }
 
-/// 40 random hexadecimal digits.
+/// Returns an ID of 40 random hexadecimal digits.
 pub(crate) fn random_id() -> Result<String> {
     let mut bytes = [0; 20];
     let refused = |error: getrandom::Error| Error::Io {

@@ -1,4 +1,5 @@
-//! The catalog for workers, which must not wait for its libraries, and the cursors of its indexes.
+//! Gives workers access to the catalog without waiting for its libraries to load, and cleans up
+//! search cursors.
 
 use std::sync::Arc;
 
@@ -10,10 +11,10 @@ use super::Server;
 use crate::catalog::Catalog;
 
 impl Server {
-    /// The current catalog. `None` while another thread loads its libraries.
+    /// Returns the current catalog, or `None` while another thread is loading its libraries.
     ///
     /// # Errors
-    /// If the stored one cannot be read.
+    /// Fails if the stored catalog cannot be read.
     pub(crate) fn loaded_catalog(&self) -> Result<Option<Arc<Catalog>>, CommandError> {
         let load = |server: &Arc<Server>| {
             server.catalog.load(&server.data);
@@ -22,13 +23,14 @@ impl Server {
         self.catalog.loaded(&self.data, || self.jobs.run_for_server(Box::new(load)))
     }
 
-    /// `INFO` does not wait while libraries are loaded.
+    /// Returns the current catalog, or the last known one while libraries are loading, so that
+    /// `INFO` never has to wait.
     pub(crate) fn known_catalog(&self) -> Arc<Catalog> {
         self.loaded_catalog().ok().flatten().unwrap_or_else(|| self.catalog.last_known())
     }
 
-    /// Removes the cursors that are idle, or have lost their user or their index. Called several times
-    /// a second.
+    /// Removes search cursors that are idle or whose user or index no longer exists. Called several
+    /// times a second.
     pub(crate) fn check_cursors(&self) {
         if self.search.cursors.count() == 0 {
             return;
@@ -36,7 +38,8 @@ impl Server {
         self.jobs.run_in_background(Box::new(|server| {
             let Ok(Some(catalog)) = server.loaded_catalog() else { return };
             let indexes = catalog.indexes.values().map(|index| index.scope()).collect();
-            // A single server keeps the connections of a user that is `off`, as Redis does.
+            // A standalone server keeps the connections of a disabled user, as Redis does, so it
+            // keeps the user's cursors too.
             let is_user = |login: &mut Login| {
                 let user = login.user(&server.acl);
                 user.is_some_and(|user| user.is_enabled() || server.replicated.is_none())

@@ -1,4 +1,4 @@
-//! What the server does for its data.
+//! Implements `Host`, the interface through which the keyspace layer calls back into the server.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ impl Host for DataHost {
     }
 
     fn suspends_eviction(&self) -> bool {
-        // A node that has just started learns from the topology that its cluster follows a source.
+        // Check the topology too, because that is how a newly started node learns that its cluster
+        // replicates from a source.
         let is_followed = |cluster| {
             topology_settings::get(cluster, REPLICA_OF_SETTING).is_some_and(|mark| !mark.is_empty())
         };

@@ -1,21 +1,21 @@
-//! The facts of one run of the server. None changes after the start.
+//! Properties of this server process that do not change after startup.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use aryavarth_base::clock;
 
-/// Encodes the measurements and events from a second since 1970 on.
+/// A function that encodes the measurements and events recorded since a given Unix time in seconds.
 type Measurements = Box<dyn Fn(u64) -> String + Send + Sync>;
 
 pub struct Instance {
-    /// Identifies this run: 40 hexadecimal digits.
+    /// A random ID of 40 hexadecimal digits that identifies this run of the server.
     pub run_id: String,
     /// Start time, by the monotonic clock.
     pub started: Duration,
-    /// The generation of the ACL rules at the start.
+    /// The generation of the ACL rules at startup.
     pub users_at_start: u64,
-    /// Set by the admin endpoint, which records them.
+    /// Provides the recorded measurements. It is set by the admin endpoint, which collects them.
     pub(crate) measurements: OnceLock<Measurements>,
     ports: OnceLock<Vec<String>>,
 }
@@ -31,13 +31,15 @@ impl Instance {
         }
     }
 
+    /// Records the addresses on which the server listens.
+    ///
     /// # Panics
-    /// If the addresses are set already.
+    /// Panics if the addresses have already been set.
     pub(crate) fn set_addresses(&self, addresses: Vec<String>) {
         self.ports.set(addresses).expect("the server listens once");
     }
 
-    /// The addresses at which clients connect.
+    /// Returns the addresses on which clients can connect.
     pub fn addresses(&self) -> &[String] {
         self.ports.get().map_or(&[], Vec::as_slice)
     }

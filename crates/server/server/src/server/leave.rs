@@ -1,5 +1,5 @@
-//! Removes what a session leaves behind: watched keys, subscriptions, queued commands and jobs. If a client
-//! has a lot of it, this happens in the background, as the worker has other clients to serve.
+//! Cleans up a closed session's watched keys, subscriptions, queued commands and jobs. Large
+//! amounts are cleaned up in the background, so that the worker can keep serving other clients.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use aryavarth_write_path::{QueueId, WatchFlag};
 use super::Server;
 use crate::proxy::watch;
 
-/// Number of keys, subscriptions or commands that a worker removes itself.
+/// Maximum number of keys, subscriptions or commands that a worker cleans up inline.
 const AT_ONCE: usize = 500;
-/// Number of keys that are unwatched while a queue is locked.
+/// Number of keys that are unwatched per acquisition of a queue lock.
 const WHILE_LOCKED: usize = 100;
 
 impl Server {
-    /// Called when a connection is closed.
+    /// Releases everything that a session holds after its connection has closed.
     pub(crate) fn leave(&self, session: &mut Session) {
         self.jobs.cancel(session.client().id());
         session.end_loan();
@@ -34,14 +34,15 @@ impl Server {
         }));
     }
 
-    /// Stops to watch keys that were [taken](Session::take_watched) from a session. Meanwhile, writes
-    /// may raise the flag, which has no effect any more.
+    /// Unwatches keys that were [taken](Session::take_watched) from a session. Concurrent writes
+    /// may still raise the flag, which is harmless.
     pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
         let mut guard = self.data.queue_guard();
         self.unwatch_by(watched, |queue_id, key, flag| guard.lock(queue_id).unwatch(key, flag));
     }
 
-    /// The same for a caller that may have locked a queue. It removes the keys itself, if they are few.
+    /// Unwatches keys for a caller that may already hold a queue lock. A small set is removed
+    /// inline through `remove`, and a large one in the background.
     pub(crate) fn unwatch_by(
         &self,
         (watched, flag): (WatchedKeys, WatchFlag),
@@ -67,7 +68,7 @@ impl Server {
         }));
     }
 
-    /// Frees the commands of a transaction.
+    /// Frees a transaction's commands, in the background if there are many.
     pub(crate) fn discard(&self, transaction: Transaction) {
         if transaction.commands().len() > AT_ONCE {
             self.jobs.run_in_background(Box::new(move |_| drop(transaction)));

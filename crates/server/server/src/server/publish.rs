@@ -1,5 +1,4 @@
-//! Messages that clients are sent without a request: published by clients, or because keys have
-//! expired.
+//! Delivers push messages, which are either published by clients or caused by key expiry.
 
 use std::sync::Arc;
 
@@ -22,8 +21,8 @@ impl Server {
         self.notifier.send(publication);
     }
 
-    /// Notifies clients of shards with another leader, and looks for keys that expire soon. Called
-    /// several times a second.
+    /// Notifies clients when a shard's leader changes, and scans for keys that are about to expire.
+    /// Called several times a second.
     pub(crate) fn check_keys(self: &Arc<Server>) {
         if !self.notifier.needs_deadlines() {
             return;

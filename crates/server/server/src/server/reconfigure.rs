@@ -1,8 +1,8 @@
-//! Applies changes of settings to the running server. Only some settings need this: most are read
-//! whenever they matter.
+//! Applies configuration changes to the running server. Only a few settings need this, because most
+//! are read each time they are used.
 //!
-//! Called during the change. An error must leave everything unchanged, so steps that can fail come
-//! first.
+//! This code runs while the change is being made. An error must leave everything unchanged, so the
+//! fallible steps come first.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use crate::cluster_wide::peer_port;
 use crate::server::Server;
 use crate::tls::{self, TlsProblem};
 
-/// The settings of TLS for clients.
+/// The settings that configure TLS for clients.
 const TLS: [&str; 5] =
     ["tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-auth-clients", "tls-protocols"];
-/// The certificates between nodes.
+/// The settings that configure the TLS certificates used between nodes.
 const PEER_TLS: [&str; 3] = ["peer-tls-cert-file", "peer-tls-key-file", "peer-tls-ca-cert-file"];
 
 impl Server {
-    /// Applies a change of settings.
+    /// Applies a configuration change.
     ///
     /// # Errors
-    /// The setting that cannot be applied. Nothing has changed then.
+    /// Returns the setting that could not be applied, in which case nothing has changed.
     pub fn reconfigure(&self, changes: &Changes) -> Result<(), Declined> {
         for name in &changes.set {
             peer_port::check_setting(&self.config, &self.shared, name, &changes.after.shown(name))?;
@@ -55,14 +55,15 @@ impl Server {
         Ok(())
     }
 
-    /// A sharded cluster has no feed, so the settings have no effect there.
+    /// Applies the replication settings to the feed. They have no effect in a sharded cluster,
+    /// which has no feed.
     pub(super) fn configure_feed(&self, config: &Config) {
         if !self.data.is_sharded() {
             self.primary.feed.configure(config);
         }
     }
 
-    /// Setting the same file again reloads it.
+    /// Reloads the peer certificates if any of their settings was set, even to the same file.
     fn renew_certificates_of_peers(&self, changes: &Changes) -> Result<(), Declined> {
         let Some(setting) = changes.set.iter().find(|name| PEER_TLS.contains(name)) else {
             return Ok(());
@@ -94,7 +95,7 @@ impl Server {
     }
 }
 
-/// The new TLS configuration, if any. Setting the same file again reloads it.
+/// Loads a new client TLS configuration if any TLS setting was set, even to the same file.
 fn load_tls(changes: &Changes) -> Result<Option<Arc<ServerConfig>>, Declined> {
     if !changes.set.iter().any(|name| TLS.contains(name)) {
         return Ok(None);
@@ -106,7 +107,7 @@ fn declined(problem: TlsProblem) -> Declined {
     Declined { setting: problem.setting, why: problem.to_string() }
 }
 
-/// Raises the limit of open files for `maxclients`.
+/// Raises the open file limit to accommodate `maxclients`.
 pub(crate) fn room_for_clients(before: &Config, maxclients: u32) -> Result<(), Declined> {
     let sentinel = u64::from(before.sentinel_connections());
     let wanted = u64::from(maxclients) + sentinel;

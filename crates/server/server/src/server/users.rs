@@ -1,4 +1,4 @@
-//! Loads the users of the settings: at the start, and by `ACL LOAD`.
+//! Loads the configured users, at startup and on `ACL LOAD`.
 //!
 //! ```text
 //!  aclfile         ─▶ AclStore    requirepass applies only if the file has no line for `default`
@@ -15,14 +15,15 @@ use crate::error::{Error, Result};
 impl Server {
     /// Reloads all users, or none if the file is invalid. Closes the connections of deleted users.
     pub(crate) fn reload_users(&self) -> Result<()> {
-        // Otherwise a password that is set meanwhile would be lost.
+        // Hold the configuration lock, because a password set concurrently would otherwise be lost.
         self.config.hold(|config| load(&self.acl, config))?;
         self.close_orphans(None);
         self.warn_of_overridden_users();
         Ok(())
     }
 
-    /// An operator who has changed a password in a file must learn that this has no effect.
+    /// Warns about local users that the cluster overrides, so that an operator who changed a
+    /// password in a file learns that it has no effect.
     pub(crate) fn warn_of_overridden_users(&self) {
         let users = self.acl.overridden().join(" ");
         if !users.is_empty() {
@@ -34,12 +35,12 @@ impl Server {
         }
     }
 
-    /// The users that `ACL SAVE` and `CONFIG REWRITE` write.
+    /// Returns which set of users `ACL SAVE` and `CONFIG REWRITE` should write.
     pub(crate) fn saved_users(&self) -> Saved {
         if self.replicated.is_some() { Saved::InForce } else { Saved::Own }
     }
 
-    /// Closes the connections of deleted users, except for that of `spared`.
+    /// Closes the connections of deleted users, except for the client `spared`.
     pub(crate) fn close_orphans(&self, spared: Option<ClientId>) {
         let names = self.acl.names();
         let is_user = |name: &str| names.iter().any(|known| String::from_utf8_lossy(known) == name);
@@ -52,10 +53,10 @@ impl Server {
     }
 }
 
-/// Replaces the users by those of the settings.
+/// Replaces the users with those in the configuration.
 ///
 /// # Errors
-/// What is invalid, with the file and the line. An invalid `aclfile` changes nothing.
+/// Fails if a user is invalid, reporting the file and line. An invalid `aclfile` changes nothing.
 pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
     let password = config.requirepass.reveal().map(str::as_bytes);
     if let Place::File { path, .. } = config.place_of("requirepass") {
@@ -79,7 +80,8 @@ pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Adds the user of a line; `before` are the lines before it.
+/// Adds the user defined by one configuration line. `before` holds the earlier lines, to detect
+/// duplicates.
 fn take(acl: &AclStore, user: &UserLine, before: &[UserLine]) -> Result<()> {
     let mut words = user.line.split_ascii_whitespace();
     let name = words.next().unwrap_or_default();
@@ -88,7 +90,7 @@ fn take(acl: &AclStore, user: &UserLine, before: &[UserLine]) -> Result<()> {
     if before.iter().any(|other| other.line.split_ascii_whitespace().next() == Some(name)) {
         return Err(wrong("there are two lines for this user".to_owned()));
     }
-    // `default` exists already. Like those of other users, its line replaces all its rules.
+    // Start with `reset`, because `default` already exists and its line must replace all its rules.
     let rules: Vec<&str> = std::iter::once("reset").chain(words).collect();
     acl.set_user(name.as_bytes(), &rules).map_err(|error| wrong(error.to_string()))
 }
@@ -143,7 +145,8 @@ mod tests {
         assert!(acl.authenticate(b"default", b"pw").is_ok());
     }
 
-    /// As in Redis, unless the server would then need no password.
+    /// The ACL file overrides `requirepass` as in Redis, unless that would leave the server without
+    /// a password.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the file of an operator")]
     fn the_aclfile_takes_precedence_over_requirepass() {

@@ -1,4 +1,4 @@
-//! Starts the node of a clustered server, and its write path: a queue for each shard.
+//! Starts a clustered server's node and its write path, which has one queue per shard.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -62,13 +62,13 @@ impl NodeBuilder {
             (cluster.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
         let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
-        // Set once.
+        // This cannot fail, because the node is started only once.
         let _ = cluster.node.set(node);
         Ok(())
     }
 }
 
-/// How the node gets its cluster, given the setting `join`.
+/// Determines how the node finds its cluster, taking the `join` setting into account.
 pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeError> {
     let nodes: BTreeSet<String> = config.join.iter().map(ToString::to_string).collect();
     let mut nodes: Vec<String> = nodes.into_iter().collect();
@@ -80,7 +80,8 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
             "it excludes --init: found the cluster with `aryavarth cluster init`".to_owned();
         return Err(NodeError::Setting { setting: "join", detail });
     }
-    // A single name is no list of all nodes: it may be that of a service, which leads to any node.
+    // A single name is not treated as the full member list, because it may be a service name that
+    // resolves to any node.
     let own = config.peer_address.map(|own| own.to_string());
     Ok(match nodes.len() == 1 && nodes.first() != own.as_ref() {
         true => Start::Join { member: nodes.remove(0) },
@@ -105,7 +106,7 @@ pub(crate) fn complete_batches(
     completion_task.run(write_queues, wake)
 }
 
-/// A write queue for each possible shard, and the task that completes their batches.
+/// Creates a write queue for every possible shard, and the task that completes their batches.
 pub(crate) fn create_write_queues(
     mode: Mode,
     shards: &Arc<LocalShards>,

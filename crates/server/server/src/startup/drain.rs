@@ -16,13 +16,13 @@ use crate::proxy::recall_waiting;
 use crate::proxy::replicated::Replicated;
 use crate::server::Server;
 
-/// Time without a request after which all clients have moved, and the maximum time to wait for
-/// that.
+/// How long the node must receive no requests before all clients are assumed to have moved.
+/// `DEPARTURE` bounds the total wait.
 const SILENCE: Duration = Duration::from_millis(50);
 const DEPARTURE: Duration = Duration::from_millis(500);
 
-/// Answers clients until they use the new leaders of this node's shards. A client that is
-/// disconnected during a request cannot know whether the request was executed.
+/// Keeps serving clients until they have switched to the new leaders of this node's shards. A
+/// client that is disconnected mid-request cannot know whether the request was executed.
 pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats) {
     if !has_handed_over(cluster) {
         return;
@@ -39,8 +39,8 @@ pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats)
     }
 }
 
-/// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
-/// stopped, as a command may still be on its way.
+/// Unblocks the forwarded commands that are waiting for keys on other nodes. This repeats until the
+/// node stops, because a command may still be in transit.
 pub(crate) fn recall_forwarded(server: &Server) {
     let Some(cluster) = server.sharded_cluster() else {
         return;
@@ -58,7 +58,8 @@ pub(crate) fn recall_forwarded(server: &Server) {
     }
 }
 
-/// Called after the workers have ended: their last replies to other nodes may still be queued.
+/// Waits for the last replies to other nodes, which may still be queued after the workers have
+/// exited.
 pub(crate) fn await_last_replies(cluster: Option<&Clustered>, replicated: Option<&Replicated>) {
     if has_handed_over(cluster) {
         std::thread::sleep(SILENCE);

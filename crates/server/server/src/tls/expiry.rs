@@ -23,12 +23,12 @@ type Certificate = CertificateInner<Raw>;
 
 /// The longest time before the expiry at which the warnings begin.
 const MAX_NOTICE: Duration = Duration::from_secs(30 * 86_400);
-/// Interval between equal warnings.
+/// Interval at which the same expiry warning is repeated.
 const REPEAT: Duration = Duration::from_secs(86_400);
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The certificate files in use.
+/// Tracks the expiration time of each certificate file in use.
 #[derive(Debug, Default)]
 pub struct Expiries(Mutex<Known>);
 
@@ -38,15 +38,16 @@ struct Known {
     checked: Duration,
 }
 
-/// The expiry of the certificate that limits the use of a file.
+/// When a certificate file stops being usable, as determined by its most relevant certificate.
 #[derive(Clone, Debug)]
 pub struct Expiry {
     pub path: PathBuf,
     /// Since 1970.
     pub at: Duration,
-    /// The time from which the certificate is overdue for renewal, since 1970.
+    /// The time from which the certificate is overdue for renewal, as a duration since the Unix
+    /// epoch.
     pub warn_from: Duration,
-    /// The last warning, and its time by the monotonic clock.
+    /// The stage and monotonic time of the last warning that was logged.
     logged: Option<(Stage, Duration)>,
 }
 
@@ -61,7 +62,7 @@ impl Expiries {
         self.0.lock()
     }
 
-    /// Reads the expiry of the certificates for clients.
+    /// Reads and records the expiration times of the certificates used for client connections.
     pub fn note_clients(&self, config: &Config) {
         if config.tls_port == 0 {
             return;
@@ -70,7 +71,7 @@ impl Expiries {
         if config.tls_auth_clients != ClientCertificates::No
             && let Some(path) = &config.tls_ca_cert_file
         {
-            // Clients may use any of these authorities, so the next one that expires counts.
+            // Clients may rely on any of these authorities, so track the one that expires next.
             let file = CertificateFile::ClientAuthorities;
             let periods: Vec<_> = read(file, path).iter().map(validity).collect();
             let valid = periods.iter().filter(|period| clock::wall() < period.end);
@@ -80,7 +81,7 @@ impl Expiries {
         }
     }
 
-    /// Reads the expiry of the certificates between nodes.
+    /// Reads and records the expiration times of the certificates used between nodes.
     pub fn note_peers(&self, config: &Config) {
         let chain = self.note_chain(CertificateFile::Peer, config.peer_tls_cert_file.as_ref());
         let path = config.peer_tls_ca_cert_file.as_ref();
@@ -116,7 +117,7 @@ impl Expiries {
         known.checked = Duration::ZERO;
     }
 
-    /// The expiries, by the settings that name the files.
+    /// Returns the expiry of each certificate file, along with the name of its setting.
     pub fn all(&self) -> Vec<(&'static str, Expiry)> {
         self.known().files.iter().map(|(file, expiry)| (file.setting(), expiry.clone())).collect()
     }
@@ -130,7 +131,8 @@ impl Expiries {
         self.known().files.iter().filter_map(expiring).collect()
     }
 
-    /// Logs certificates that have expired or soon will: once a day, and after a change.
+    /// Logs a warning for certificates that have expired or soon will. The warning repeats daily
+    /// and after any change.
     pub fn warn(&self, now: Duration) {
         let mut known = self.known();
         if known.files.is_empty()

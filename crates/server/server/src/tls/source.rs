@@ -1,4 +1,5 @@
-//! TLS to the Redis that this server follows, with the settings that a Redis replica has for it.
+//! TLS for the connection to the Redis primary that this server replicates. It uses the same
+//! settings as a Redis replica.
 
 use std::sync::Arc;
 
@@ -7,10 +8,11 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{Named, TlsProblem, unusable, versions};
 
-/// The configuration for a connection to the source; `None` without `tls-replication`.
+/// Loads the TLS configuration for connecting to the replication source, or returns `None` if
+/// `tls-replication` is off.
 ///
 /// # Errors
-/// The file that is invalid.
+/// Fails if a certificate or key file is invalid. The error identifies the file.
 pub fn load(config: &Config) -> Result<Option<Arc<ClientConfig>>, TlsProblem> {
     if config.tls_replication == Switch::No {
         return Ok(None);
@@ -39,7 +41,8 @@ pub fn load(config: &Config) -> Result<Option<Arc<ClientConfig>>, TlsProblem> {
     Ok(Some(Arc::new(built.map_err(|error| unusable(certificate, key, error))?)))
 }
 
-/// The authorities of the operating system, which sign the certificates of managed services.
+/// Returns the operating system's root certificates, which are needed to verify managed Redis
+/// services.
 fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

@@ -1,11 +1,11 @@
-//! A disk on which the folder of one store exists only in this process. All other paths are real,
-//! so copies of the store are durable.
+//! A disk on which one store's folder exists only within this process. All other paths are real, so
+//! copies of the store are durable.
 //!
-//! | state | the names of the store's files | a sync |
+//! | state | the store's file names | a sync |
 //! |---|---|---|
-//! | private | are only in memory | does nothing |
-//! | copying | also exist in the real folder, and change in both | reaches the copy |
-//! | durable | are those of the real folder; open files still write to both | reaches the copy |
+//! | private | exist only in memory | does nothing |
+//! | copying | also exist in the real folder, and changes apply to both | syncs the copy |
+//! | durable | are those of the real folder; open files still write to both | syncs the copy |
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -40,7 +40,7 @@ pub(crate) struct TransientDisk {
 struct State {
     files: BTreeMap<PathBuf, Arc<TransientFile>>,
     attempt: Option<Arc<Attempt>>,
-    /// Of the real folder.
+    /// The lock on the real folder, held once it has been claimed.
     lock: Option<Box<dyn DiskLock>>,
 }
 
@@ -49,14 +49,14 @@ impl State {
         self.attempt.as_deref().is_some_and(Attempt::has_succeeded)
     }
 
-    /// Repeats a change of names in the real folder, while the files are copied.
+    /// Mirrors a directory operation to the real folder while the files are being copied.
     fn repeat(&self, change: impl FnOnce(&Arc<Attempt>) -> io::Result<()>) -> io::Result<()> {
         self.attempt.as_ref().map_or(Ok(()), |attempt| attempt.note(change(attempt)))
     }
 }
 
 impl TransientDisk {
-    /// A disk for a store in `directory`, which is an absolute path.
+    /// Creates a transient disk for a store in `directory`, which must be an absolute path.
     pub fn new(real: Arc<dyn Disk>, directory: &Path, place: Place) -> TransientDisk {
         let folder = directory.join(SEGMENTS);
         let directory = directory.to_owned();
@@ -77,7 +77,7 @@ impl TransientDisk {
         &self.place
     }
 
-    /// Whether the copies have taken over.
+    /// Returns whether the durable copies have replaced the transient files.
     pub fn is_durable(&self) -> bool {
         self.state.lock().is_durable()
     }
@@ -85,7 +85,7 @@ impl TransientDisk {
     /// Creates and locks the real folder.
     ///
     /// # Errors
-    /// If it has files, or another server uses it.
+    /// Fails if the folder already contains files or another server is using it.
     pub fn claim_folder(&self) -> io::Result<()> {
         let taken = || io::Error::other(format!("{} is in use", self.folder.display()));
         let require_empty = || match self.real.list(&self.folder)?.iter().all(|it| it == LOCK) {
@@ -103,16 +103,18 @@ impl TransientDisk {
         Ok(())
     }
 
-    /// Copies all files into the [claimed](Self::claim_folder) folder, beside running writes. After
-    /// success, this is the real disk. A crash meanwhile leaves an incomplete store there.
+    /// Copies all files into the [claimed](Self::claim_folder) folder while writes continue. On
+    /// success, this disk behaves like the real one from then on. A crash during the copy leaves an
+    /// incomplete store in the folder.
     ///
     /// # Errors
-    /// Those of the volume, and of `proceed`. The store is still transient then.
+    /// Fails on an I/O error or if `proceed` fails. The store then remains transient.
     pub fn copy_files(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let attempt = Arc::<Attempt>::default();
         let mut state = self.state.lock();
         state.attempt = Some(Arc::clone(&attempt));
-        // The manifest first: by it, a start knows the folder for that of a store.
+        // Iterate in reverse to create the manifest first, because startup uses it to recognize the
+        // folder as a store.
         for (path, file) in state.files.iter().rev() {
             file.begin_copy(&*self.real, path, &attempt)?;
         }
@@ -127,7 +129,7 @@ impl TransientDisk {
         Ok(())
     }
 
-    /// Removes the [claimed](Self::claim_folder) folder, unless the copies have taken over.
+    /// Deletes the [claimed](Self::claim_folder) folder, unless the store has become durable.
     pub fn release_folder(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.is_durable() {
@@ -142,7 +144,7 @@ impl TransientDisk {
         self.real.remove_directory(&self.folder)
     }
 
-    /// The state, if `path` exists only in this process.
+    /// Locks and returns the state if `path` exists only within this process.
     fn private(&self, path: &Path) -> Option<MutexGuard<'_, State>> {
         path.starts_with(&self.folder).then(|| self.state.lock()).filter(|it| !it.is_durable())
     }
@@ -157,7 +159,7 @@ impl TransientDisk {
     }
 }
 
-/// No other process can reach a private folder.
+/// A no-op lock, which suffices because no other process can reach a private folder.
 #[derive(Debug)]
 struct PrivateLock;
 

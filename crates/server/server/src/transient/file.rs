@@ -1,9 +1,11 @@
-//! A file of a transient store, and its durable copy if it has one.
+//! A file of a transient store, together with its durable copy if one exists.
 //!
 //! Invariants:
-//! - Reads use only the original, which lends its bytes. Only the copy is synced.
-//! - A change is made to both under the lock, so the filling of the copy never undoes one.
-//! - An error of the copy fails no write before the copy has taken over. It fails the takeover.
+//! - Reads use only the original, from which readers may borrow bytes. Only the copy is synced.
+//! - Every change is applied to both files under a lock, so backfilling the copy never overwrites a
+//!   newer change.
+//! - Until the store has become durable, an error on the copy fails the switch to durability rather
+//!   than the write.
 
 use std::borrow::Cow;
 use std::io;
@@ -14,19 +16,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use aryavarth::disk::{Access, Disk, DiskFile};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
-/// Bytes copied while writers wait.
+/// Number of bytes copied per acquisition of the lock, during which writers are blocked.
 const CHUNK: u64 = 128 << 10;
 
 /// One attempt to copy all files of a store.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
     error: Mutex<Option<io::Error>>,
-    /// Set under the lock of `error`.
+    /// Whether the copy has completed. This is set only while the `error` lock is held.
     has_succeeded: AtomicBool,
 }
 
 impl Attempt {
-    /// Returns the error of a step on the copies only if they have taken over.
+    /// Handles the result of an operation on the copies. An error is returned if the store is
+    /// already durable, and is otherwise saved to fail this attempt.
     pub fn note(&self, step: io::Result<()>) -> io::Result<()> {
         let Err(error) = step else { return Ok(()) };
         let mut first = self.error.lock();
@@ -37,7 +40,7 @@ impl Attempt {
         Ok(())
     }
 
-    /// Lets the copies take over, unless a step has failed.
+    /// Makes the copies authoritative, unless an operation on them has failed.
     pub fn finish(&self) -> io::Result<()> {
         let mut first = self.error.lock();
         first.take().map_or(Ok(()), Err)?;
@@ -68,7 +71,7 @@ impl TransientFile {
         TransientFile { original, capacity, copy: RwLock::default() }
     }
 
-    /// Creates the copy at `path`. It gets all later changes.
+    /// Creates the durable copy at `path`, to which all later changes are mirrored.
     pub fn begin_copy(
         &self,
         disk: &dyn Disk,
@@ -76,7 +79,7 @@ impl TransientFile {
         attempt: &Arc<Attempt>,
     ) -> io::Result<()> {
         let file = disk.open(path, Access::CreateNew { capacity: self.capacity })?;
-        // Most of the work is done before writers wait.
+        // Allocate before taking the lock, so that writers are blocked only briefly.
         file.allocate(self.length())?;
         let mut copy = self.copy.write();
         match self.length() {
@@ -87,12 +90,13 @@ impl TransientFile {
         Ok(())
     }
 
-    /// Gives the copy the earlier content, and syncs it. Stops as soon as `proceed` fails.
+    /// Backfills the copy with the existing content and syncs it. Stops as soon as `proceed` fails.
     pub fn fill_copy(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let chunk = |offset: u64| self.length().saturating_sub(offset).min(CHUNK) as usize;
         for offset in (0..self.length()).step_by(CHUNK as usize) {
             proceed()?;
-            // Waits for the device while writers go on. The next read reports an error.
+            // Read the chunk once without the lock, so that writers do not wait for the device. Any
+            // error is reported by the second read.
             let _ = self.original.read_copy(offset, chunk(offset));
             let locked = self.copy.write();
             if let (Some(copy), length @ 1..) = (locked.as_ref(), chunk(offset)) {
@@ -109,7 +113,8 @@ impl TransientFile {
 
     fn change(&self, change: impl Fn(&dyn DiskFile) -> io::Result<()>) -> io::Result<()> {
         let copy = self.copy.read();
-        // The copy first: if its volume is full, the store must see an unchanged file.
+        // Change the copy first, so that the store sees an unchanged file if the copy's volume is
+        // full.
         if let Some(copy) = copy.as_ref() {
             copy.attempt.note(change(&*copy.file))?;
         }

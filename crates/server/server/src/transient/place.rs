@@ -1,5 +1,5 @@
-//! Where a transient store keeps its files: on the first volume that can be written, and in memory
-//! if there is no such volume or while it is full.
+//! Chooses where a transient store keeps its files: on the first writable volume, or in memory if
+//! there is none or while it is full.
 
 use std::fmt;
 use std::io;
@@ -13,13 +13,13 @@ use crate::memory_files::{LimitedFile, MemoryFiles};
 
 #[derive(Debug)]
 pub(crate) enum Place {
-    /// The volume of this directory. The data may be larger than the memory.
+    /// Files are kept on this directory's volume, so the data may be larger than memory.
     Volume(PathBuf),
     Memory,
 }
 
 impl Place {
-    /// Prefers `directory`, as the operator has chosen its volume for the data.
+    /// Finds a writable volume, preferring `directory` because the operator chose it for the data.
     pub fn find(disk: &dyn Disk, directory: &Path) -> Place {
         let volumes = [directory.to_owned(), std::env::temp_dir(), PathBuf::from("/var/tmp")];
         let takes_files = |directory: &PathBuf| {
@@ -28,7 +28,7 @@ impl Place {
         volumes.into_iter().find(takes_files).map_or(Place::Memory, Place::Volume)
     }
 
-    /// Creates a file without a name, which may have up to `capacity` bytes.
+    /// Creates an anonymous file that can grow to `capacity` bytes.
     pub(super) fn create(
         &self,
         disk: &dyn Disk,
@@ -47,7 +47,7 @@ impl Place {
     /// Returns the bytes by which the files can grow, on the volume and in memory together.
     pub(super) fn free_space(&self, disk: &dyn Disk, memory: &MemoryFiles) -> u64 {
         let on_volume = match self {
-            // The space of a tmpfs is part of the memory.
+            // Free space on a tmpfs is already counted as memory.
             Place::Volume(_) if memory.is_on_tmpfs() => 0,
             Place::Volume(directory) => disk.free_space(directory).unwrap_or(0),
             Place::Memory => 0,
@@ -56,7 +56,7 @@ impl Place {
     }
 }
 
-/// Creates a file in `directory`, and removes its name before it gets any content.
+/// Creates a file in `directory` and unlinks it before anything is written.
 fn create_unnamed(
     disk: &dyn Disk,
     directory: &Path,

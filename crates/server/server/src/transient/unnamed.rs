@@ -26,7 +26,7 @@ pub(super) struct UnnamedFile {
 }
 
 impl UnnamedFile {
-    /// Combines two empty files.
+    /// Creates a file from an on-disk head and an in-memory tail, both of which must be empty.
     pub fn new(head: Arc<dyn DiskFile>, tail: LimitedFile) -> UnnamedFile {
         UnnamedFile { head, tail }
     }
@@ -114,7 +114,7 @@ impl DiskFile for UnnamedFile {
         self.head.length() + self.tail.length()
     }
 
-    /// Does nothing, because the file ends with the process.
+    /// Does nothing, because the file does not outlive the process.
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }

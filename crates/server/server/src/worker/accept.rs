@@ -1,4 +1,4 @@
-//! New connections: a worker accepts them, and gives each to the worker with the fewest.
+//! Accepts new connections and assigns each to the worker with the fewest connections.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,13 +22,14 @@ use super::FIRST_LISTENER;
 use super::connection::Connection;
 use super::connections::Connections;
 
-/// Maximum number of connections accepted at once.
+/// Maximum number of connections accepted before the worker attends to other work.
 const ACCEPTED_AT_ONCE: usize = 256;
 
 /// The listeners of a worker.
 pub(super) struct Acceptor {
     listeners: Vec<Listener>,
-    /// Listeners whose waiting connections could not be accepted. No further event reports them.
+    /// Listeners on which an accept has failed. They must be retried, because no new event reports
+    /// their pending connections.
     failed: BTreeSet<usize>,
 }
 
@@ -46,7 +47,7 @@ impl Acceptor {
         }
         for _ in 0..ACCEPTED_AT_ONCE {
             let keepalive = connections.server.config.hot().keepalive();
-            // The event may be older than the end of the listeners.
+            // The listeners may have been closed since this event was reported.
             let Some(listener) = self.listeners.get_mut(number) else { return };
             match listener.accept(keepalive) {
                 Ok(Some((socket, origin))) => connections.place(socket, origin),
@@ -55,7 +56,8 @@ impl Acceptor {
                     return;
                 }
                 Err(error) => {
-                    // For example, there are too many open files. Existing connections go on.
+                    // Accepting can fail temporarily, for example with too many open files.
+                    // Existing connections are unaffected.
                     if self.failed.insert(number) {
                         tracing::warn!(%error, "temporarily unable to accept connections");
                     }
@@ -63,7 +65,7 @@ impl Acceptor {
                 }
             }
         }
-        // There may be more connections, which no event reports.
+        // Schedule another pass, because no new event will report any remaining connections.
         connections.handle.send(Message::Resume);
     }
 
@@ -81,7 +83,7 @@ impl Acceptor {
 }
 
 impl Connections {
-    /// Gives a new connection to the worker with the fewest.
+    /// Assigns a new connection to the worker with the fewest connections.
     pub(super) fn place(&mut self, mut socket: Socket, origin: Origin) {
         if let Err(refusal) = self.server.admit(&origin) {
             return refuse(&mut socket, &origin, &refusal);
@@ -97,7 +99,7 @@ impl Connections {
         }
     }
 
-    /// Serves a connection that a follower passes on.
+    /// Starts serving a connection that a follower has tunnelled to this node.
     pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
         let mut socket = Socket::Tunnel(tunnel);
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
@@ -122,7 +124,8 @@ impl Connections {
         self.note_tunnel(owner.client);
     }
 
-    /// The login of a connection that a follower passes on, or the error that refuses it.
+    /// Admits a tunnelled connection and returns its login, or the error reply with which to reject
+    /// it.
     fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
         let database = self.server.data.databases().find(handover.database.0.into());
         database.ok_or("ERR DB index is out of range")?;
@@ -130,7 +133,8 @@ impl Connections {
         Ok(handover.log_in(&self.server.acl)?)
     }
 
-    /// Serves a new connection. `kept` is its id, if another node has given it one.
+    /// Starts serving a new connection. `kept` is its client ID if another node has already
+    /// assigned one.
     pub(super) fn adopt(
         &mut self,
         kept: Option<ClientId>,
@@ -143,8 +147,8 @@ impl Connections {
             self.handle.connections().fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        // The connection was accepted before the shutdown began. Requests of other nodes end by
-        // themselves, with an answer.
+        // Close a connection that was accepted just before shutdown began. Calls from other nodes
+        // close on their own once answered.
         let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
         let choice = IdChoice { kept, node: self.server.data.replicated_node() };
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
@@ -164,7 +168,8 @@ impl Connections {
         }
         if self.server.replicated.is_some()
             && self.server.config.current().replica_reads == ReplicaReads::Local
-            // There the node claims to be the master, so its reads must be current.
+            // On `forward-port` the node reports itself as the master, so reads there must not be
+            // stale.
             && !session.client().flags().is_at_forward_port()
             && !matches!(session.client().origin(), Origin::Node(_))
         {
@@ -179,7 +184,7 @@ impl Connections {
     }
 }
 
-/// Sends the error for a connection that is not served.
+/// Sends an error reply to a rejected connection.
 fn refuse(socket: &mut Socket, origin: &Origin, refusal: &str) {
     tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
     let mut reply = Vec::new();

@@ -1,4 +1,4 @@
-//! The periodic checks of a worker: timeouts, limits, and clients that have left.
+//! A worker's periodic checks for timeouts, exceeded limits and disconnected clients.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,9 +11,10 @@ use crate::dispatch::Wait;
 
 /// Time for clients to read their last replies at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
-/// Idle time after which a client that has closed its side counts as gone, even if replies are due.
+/// Idle time after which a half-closed client is considered gone, even if replies are still
+/// pending.
 const GONE: Duration = Duration::from_secs(60);
-/// The same, while a job runs for the client.
+/// Idle time after which a half-closed client is considered gone while a job is running for it.
 const JOB_GONE: Duration = Duration::from_secs(10);
 
 impl Connections {
@@ -28,7 +29,8 @@ impl Connections {
                 self.slab[token].leave_leader();
                 self.list(token);
             }
-            // No event reports that a socket has sent its last bytes.
+            // Poll finished connections, because no event reports that a socket has sent its last
+            // bytes.
             if self.slab[token].is_finished() {
                 self.list(token);
             }
@@ -45,8 +47,8 @@ impl Connections {
             let unknown = connection.is_unknown()
                 && auth_timeout.is_some_and(|limit| connection.session.age(now) >= limit);
             let left = connection.half_closed && connection.client().idle() >= GRACE;
-            // The awaited event may never come, as with `WAIT`. A client that sends everything
-            // before it reads gets this time.
+            // A half-closed client may still want its replies, but the wait must be bounded because
+            // a command such as `WAIT` may never finish.
             let grace = if connection.blocked_on == Some(Wait::Job) { JOB_GONE } else { GONE };
             let job = (connection.blocked_on == Some(Wait::Job))
                 .then(|| self.server.jobs.purpose_of(connection.client().id()))
@@ -56,7 +58,8 @@ impl Connections {
                 && connection.blocked_on != Some(Wait::Output)
                 && connection.client().idle() >= grace
                 || job.is_some() && connection.socket.is_abandoned();
-            // A write does not need its client. The connection stays, so that it can be killed.
+            // A writing job continues without its client. The connection is kept so that the job
+            // can still be killed.
             let gone = has_left && !job.is_some_and(|job| job.may_write);
             let revoked =
                 job.is_some_and(|job| has_lost_job(&self.server.acl, &connection.session, job));
@@ -74,7 +77,8 @@ impl Connections {
                 (revoked, "login or permission revoked"),
                 (stuck, "server is stopping"),
                 (gone || (left && is_idle), "closed by the client"),
-                // In a tunnel, the client logs in at the leader, which has the same check.
+                // A tunnelled client authenticates with the leader, which enforces this timeout
+                // itself.
                 (unknown && connection.blocked_on != Some(Wait::Tunnel), "auth-timeout"),
                 (silent && is_idle, "timeout"),
             ];
@@ -87,7 +91,7 @@ impl Connections {
             .clients
             .record_buffers(now, buffers.fold(BufferSizes::default(), BufferSizes::max));
         self.server.parked_watches.expire(now);
-        // The limit may have been lowered.
+        // Check the total client memory, because its limit may have been lowered.
         self.evict();
     }
 }

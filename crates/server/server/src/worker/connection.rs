@@ -1,4 +1,4 @@
-//! One client's connection: unread requests, unsent replies, and what it waits for.
+//! A client connection: its buffered requests, its unsent replies, and what it is waiting for.
 
 use std::io;
 use std::sync::Arc;
@@ -18,36 +18,40 @@ use super::ready::{RecentTurns, Weight};
 use crate::dispatch::Wait;
 use crate::jobs::PreparedJob;
 
-/// Bytes read at once while a large request comes in.
+/// Maximum bytes per socket read while a large request is arriving.
 const LARGE_READ: usize = 1 << 20;
-/// Bytes read at once otherwise.
+/// Default number of bytes per socket read.
 pub(super) const READ: usize = 64 << 10;
-/// Bytes read at once before a client has logged in. An incomplete request stays in memory until the rest
-/// arrives.
+/// Bytes per socket read before a client has authenticated. This is small because an incomplete
+/// request stays in memory until the rest arrives.
 const UNKNOWN_READ: usize = 4 << 10;
-/// How long a client whose reply was cut may read none of its earlier replies.
+/// How long a client whose reply overflowed may go without reading its earlier replies before it is
+/// disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(2);
-/// Bytes of one write to a socket. If the kernel must wait for memory, a megabyte can take 17 ms.
+/// Maximum bytes per socket write. Writing a megabyte can take 17 ms if the kernel has to wait for
+/// memory.
 const WRITE: usize = 256 << 10;
-/// Bytes of unsent output above which a connection does not wait for the end of the round.
+/// Output larger than this many bytes is sent immediately instead of at the end of the event loop
+/// iteration.
 pub(super) const SENT_EARLY: usize = 64 << 10;
-/// Time after which a long output waits for the next turn.
+/// Maximum time spent sending one connection's output before the rest is left for its next turn.
 const MAX_FLUSH_TIME: Duration = Duration::from_millis(3);
-/// Bytes of unsent output below which more of a snapshot is appended.
+/// More snapshot or tunnel data is appended to the output when fewer than this many bytes are
+/// unsent.
 const REFILLED_BELOW: usize = 128 << 10;
-/// Maximum number of bytes that are kept for a client that has not logged in.
+/// Maximum bytes of input buffered for an unauthenticated client.
 pub(super) const MAX_UNKNOWN_INPUT: usize = 20 << 10;
-/// Bytes of replies after which the tunnel of a client without a login is closed. The follower
-/// would buffer them, as it cannot know that the login has failed.
+/// Bytes of replies after which an unauthenticated client's tunnel is closed. The follower would
+/// keep buffering them, because it cannot tell that the login failed.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
 pub(super) struct Connection {
     pub socket: Socket,
     pub session: Session,
     pub decoder: Decoder,
-    /// Received bytes that are not evaluated yet.
+    /// Received bytes that have not been evaluated yet.
     pub input: Vec<u8>,
-    /// Bytes of `input` that were sent through the tunnel.
+    /// Number of bytes of `input` that have already been sent through the tunnel.
     pub input_passed: usize,
     /// Whether `input` may contain whole requests. Nothing more is read before they are evaluated.
     pub is_behind: bool,
@@ -62,27 +66,28 @@ pub(super) struct Connection {
     pub readable: bool,
     /// Whether the socket accepted all bytes of the last write.
     pub writable: bool,
-    /// Whether it is on the worker's list of ready connections.
+    /// Whether the connection is in one of the worker's ready queues.
     pub listed: bool,
     pub recent_turns: RecentTurns,
-    /// Whether it is on the worker's list of connections that wait for batches.
+    /// Whether the connection is on the worker's list of those waiting for batches to complete.
     pub awaits: bool,
-    /// Whether it is on the worker's list of connections with messages to send.
+    /// Whether the connection is on the worker's list of those with messages to send.
     pub has_messages: bool,
-    /// The client has closed its side, after bytes that are not read yet. No further event will
-    /// report that.
+    /// Whether the client has closed its side, possibly with unread bytes remaining. No further
+    /// event will report this.
     pub peer_closed: bool,
-    /// The client sends nothing more. The connection is closed after the last reply.
+    /// Whether the end of the client's input has been read. The connection closes after the last
+    /// reply.
     pub half_closed: bool,
-    /// The connection is broken or must be closed at once.
+    /// Whether the connection is broken or must be closed immediately.
     pub ended: bool,
-    /// The reason, for the log.
+    /// Why the connection was closed, for the log.
     end_reason: Option<&'static str>,
-    /// When its output exceeded the soft limit.
+    /// When the output first exceeded the soft limit, if it still does.
     pub over_soft_limit: Option<Duration>,
-    /// Set while its requests wait for a client that reads no replies.
+    /// Set while request processing is stalled because the client is not reading its replies.
     pub stalled: Option<Stall>,
-    /// Its memory as last added to the total of all clients.
+    /// The bytes that this connection currently contributes to the total client memory.
     pub counted: usize,
 }
 
@@ -90,7 +95,7 @@ pub(super) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stall {
     since: Duration,
-    /// Total bytes sent at its start.
+    /// Total bytes that had been sent to the client when the stall began.
     sent: u64,
 }
 
@@ -135,7 +140,7 @@ impl Connection {
         self.session.client()
     }
 
-    /// Closes the connection at once. The first reason counts.
+    /// Marks the connection to be closed immediately. Only the first reason is kept.
     pub fn end(&mut self, reason: &'static str) {
         self.ended = true;
         self.end_reason.get_or_insert(reason);
@@ -170,8 +175,9 @@ impl Connection {
     pub fn read(&mut self, into: &mut [u8]) -> Arrived {
         let read = self.socket.read(into);
         if self.socket.holds_back().is_some() {
-            // The handshake may be complete now, or an answer to it unsent. `flush` finds out whether the
-            // socket accepts more. If that was assumed here, the event that says so could be missed.
+            // The read may have completed the TLS handshake or produced a response to send. Let
+            // `flush` find out whether the socket is writable, because guessing here could miss the
+            // writability event.
             self.writable = true;
         }
         match read {
@@ -206,7 +212,7 @@ impl Connection {
         }
     }
 
-    /// Appends to the input buffer.
+    /// Reads more bytes from the socket into the input buffer.
     pub fn read_more(&mut self) -> Arrived {
         let have = self.input.len();
         let missing = self.decoder.expected().map_or(0, |expected| expected.saturating_sub(have));
@@ -224,9 +230,9 @@ impl Connection {
         arrived
     }
 
-    /// Keeps the requests that follow a command that waits for a key. If they stayed in the socket, the
-    /// end of the connection could not arrive, and a client that has left would still take an element.
-    /// Returns the number of bytes; `None` if there are none, or no command waits.
+    /// Buffers the requests that follow a blocked command. If they stayed in the socket, a
+    /// disconnect could not be detected, and a departed client would still pop an element. Returns
+    /// the number of bytes read, or `None` if there are none or no command is blocked.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
         let waits = matches!(self.blocked_on, Some(Wait::Keys(_)));
         if !waits || !self.readable || self.ended || self.session.sender() != Sender::Client {
@@ -240,7 +246,7 @@ impl Connection {
         Some(bytes)
     }
 
-    /// Appends more of the leader's replies, if the client has read most of the last ones.
+    /// Appends more of the leader's replies once the client has read most of the earlier ones.
     fn refill_from_tunnel(&mut self) {
         while self.session.tunnel().is_some()
             && self.output.pending() < REFILLED_BELOW
@@ -250,11 +256,13 @@ impl Connection {
         }
     }
 
-    /// Appends more of the snapshot that the client receives, if it has read most of the last part.
+    /// Appends more tunnel or snapshot data to the output once the client has read most of what was
+    /// there.
     pub fn refill(&mut self) {
         self.refill_from_tunnel();
         if self.half_closed && !self.session.is_closing() {
-            // A replica has left. Its stream has no end.
+            // Stop the transfer when a replica disconnects, because its stream would never end on
+            // its own.
             self.session.end_transfer();
         }
         while self.session.has_transfer()
@@ -271,12 +279,14 @@ impl Connection {
         self.output.pending() > SENT_EARLY
     }
 
-    /// The queue for its next turn. One long message makes that turn long for all its subscribers at once.
+    /// Returns the ready queue for this connection's next turn. A large output counts as heavy,
+    /// because one large message slows the turns of all its subscribers.
     pub fn weight(&self) -> Weight {
         if self.has_long_output() { Weight::Heavy } else { self.recent_turns.weight() }
     }
 
-    /// Sends up to `most` bytes of replies, as far as the socket accepts them within [`MAX_FLUSH_TIME`] from `now`.
+    /// Sends up to `most` bytes of replies, stopping when the socket is full or [`MAX_FLUSH_TIME`]
+    /// has passed since `now`.
     pub fn flush(&mut self, most: usize, now: Duration) {
         let mut left = most;
         let has_time = || clock::monotonic().saturating_sub(now) < MAX_FLUSH_TIME;
@@ -307,18 +317,18 @@ impl Connection {
         }
     }
 
-    /// Whether the client may do nothing but listen to messages.
+    /// Returns whether the client is restricted to receiving messages.
     pub fn is_listener(&self) -> bool {
         self.session.is_listener()
     }
 
-    /// The limits of its unsent replies.
+    /// Returns the output buffer limits that apply to this connection.
     pub fn output_limit(&self, hot: &Hot) -> OutputLimit {
         if self.is_listener() { hot.subscriber_output_limit() } else { hot.output_limit() }
     }
 
-    /// The limit that the client exceeds by reading its replies too slowly. Must be called
-    /// regularly.
+    /// Returns the name of the limit that the client has exceeded by reading too slowly, if any.
+    /// Must be called regularly.
     pub fn beyond_output_limit(
         &mut self,
         limit: &OutputLimit,
@@ -328,7 +338,7 @@ impl Connection {
         self.over_soft_limit = over.then(|| self.over_soft_limit.unwrap_or(now));
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
-        // The reply of a running job needs the connection.
+        // Keep the connection open while a job is running, so that its reply can be delivered.
         if self.blocked_on == Some(Wait::Job) || self.session.sender().is_trusted() {
             return None;
         }
@@ -339,8 +349,8 @@ impl Connection {
         stalled_for.is_some_and(|time| time >= most).then_some("nothing is taken")
     }
 
-    /// How long the client has read nothing while its requests wait for that. Replies that wait for
-    /// the disk do not count.
+    /// Returns how long the client has read nothing while the server is waiting for it to. Time
+    /// that replies spend waiting for the disk does not count.
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
         let sent = self.client().traffic().sent;
         let same = self.stalled.filter(|stall| stall.sent == sent);
@@ -353,31 +363,31 @@ impl Connection {
         self.stalled.map(|stall| now.saturating_sub(stall.since))
     }
 
-    /// Bytes to read at once while the input buffer is empty.
+    /// Returns how many bytes to read when the input buffer is empty.
     pub fn read_size(&self) -> usize {
         if self.is_unknown() { UNKNOWN_READ } else { READ }
     }
 
-    /// Memory of its buffers and its session that counts for `maxmemory-clients`, in bytes.
+    /// Returns the bytes of buffer and session memory that count toward `maxmemory-clients`.
     pub fn memory(&self) -> usize {
         let buffers = self.input.capacity() + self.output.memory() + self.held_messages.bytes;
         buffers + self.session.memory() + self.socket.memory()
     }
 
-    /// Whether the client has yet to log in or to finish the TLS handshake.
+    /// Returns whether the client has yet to authenticate or complete the TLS handshake.
     pub fn is_unknown(&self) -> bool {
         self.session.needs_login() || self.socket.is_handshaking()
     }
 
-    /// Frees what the decoder has kept of an earlier request with many words. It parses a short
-    /// incomplete request again.
+    /// Frees the memory that the decoder retains from an earlier request with many arguments. Any
+    /// short incomplete request is then parsed again.
     pub fn shrink_decoder(&mut self) {
         if self.input.len() <= 2 * READ {
             self.decoder = Decoder::default();
         }
     }
 
-    /// Called after the turn of a client that has not logged in.
+    /// Limits the resources held by an unauthenticated client. Called after each of its turns.
     #[cold]
     pub fn limit_unknown(&mut self) {
         self.shrink_decoder();
@@ -388,14 +398,14 @@ impl Connection {
         }
     }
 
-    /// Whether there is something to send and, as far as is known, the socket accepts it.
+    /// Returns whether there is output to send and the socket is believed to be writable.
     pub fn may_send(&self) -> bool {
         let held_back = self.socket.holds_back() == Some(true);
         let waiting = self.output.pending() > 0 || self.output.is_held() || held_back;
         self.writable && waiting
     }
 
-    /// Whether the socket accepted all that was sent, and there is more.
+    /// Returns whether more output is ready and the socket has accepted everything so far.
     pub fn sends_more(&self) -> bool {
         self.writable && !self.ended && !self.output.ready().is_empty()
     }
@@ -417,22 +427,24 @@ impl Connection {
         self.blocked_on = None;
     }
 
-    /// Whether the client has left while one of its commands waits for the end of a pause, or for a
-    /// key. The command must not run: the client may have sent it again over another connection,
-    /// followed by other commands. Ends a wait for keys; if the command has run already, its reply
-    /// is on the way.
+    /// Returns whether the client disconnected while a command was paused or blocked. Such a
+    /// command must not run, because the client may have resent it on another connection, followed
+    /// by other commands. This also cancels a wait for keys, unless the command has already run and
+    /// its reply is in flight.
     pub fn is_orphaned(&self) -> bool {
         self.peer_closed
             && match self.blocked_on {
                 Some(Wait::Pause(_) | Wait::Leader) => true,
                 Some(Wait::Keys(_)) => self.client().unblock(),
-                // Otherwise wrong logins at the admin endpoint could use up `maxclients`.
+                // Drop abandoned console connections, because failed logins at the admin endpoint
+                // could otherwise exhaust `maxclients`.
                 Some(wait) if wait.is_polled() => self.session.is_console(),
                 _ => false,
             }
     }
 
-    /// Ends a wait for keys or a pause, so that the connection can be closed. Not if the reply is on the way.
+    /// Cancels a pause or a wait for keys so that the connection can be closed, unless the reply is
+    /// already in flight.
     pub fn stop_waiting(&mut self) {
         if matches!(self.blocked_on, Some(Wait::Pause(_))) {
             self.close_after_replies();
@@ -442,22 +454,23 @@ impl Connection {
         }
     }
 
-    /// Closes the connection after its last reply, as this node no longer leads the replicated server.
+    /// Closes the connection after its last reply, because this node no longer leads the replicated
+    /// server.
     pub fn leave_leader(&mut self) {
         self.stop_waiting();
-        // The stream of a replica never ends, so it is not waited for.
+        // Stop any transfer instead of waiting for it, because a replica's stream never ends.
         self.session.end_transfer();
         self.session.close();
         self.end_reason.get_or_insert("leader deposed");
     }
 
-    /// Whether closing the socket could lose replies: if a further request arrives, the operating
-    /// system resets the connection, and discards the bytes that it has not sent.
+    /// Returns whether closing the socket now could lose replies. If another request arrives after
+    /// the close, the operating system resets the connection and discards any unsent bytes.
     pub fn must_linger(&self) -> bool {
         !self.peer_closed && !self.is_unknown() && self.socket.has_unsent_bytes()
     }
 
-    /// Whether all replies were sent and no more requests will follow.
+    /// Returns whether all replies have been sent and no more requests will follow.
     pub fn is_finished(&self) -> bool {
         let all_answered = self.half_closed && self.blocked_on.is_none() && !self.listed;
         let is_awaited = matches!(self.blocked_on, Some(Wait::Job | Wait::Keys(_) | Wait::Leader));
@@ -470,10 +483,12 @@ impl Connection {
     }
 }
 
-/// Bytes by which a full input buffer grows. It has `have` bytes, and its last argument lacks `missing`.
+/// Returns how much to grow a full input buffer that holds `have` bytes and needs `missing` more to
+/// complete its last argument.
 ///
-/// Doubling would take too much memory for a large request. The last step ends with the argument, so the
-/// sizes of packets do not decide whether a long one fits into the memory of clients.
+/// Doubling would use too much memory for a large request. The final step is sized to the end of
+/// the argument, so that packet sizes do not determine whether a large argument fits into the
+/// client memory limit.
 fn growth(have: usize, missing: usize) -> usize {
     if (have / 8..have / 2).contains(&missing) { missing + READ } else { have / 4 }
 }

@@ -1,4 +1,5 @@
-//! The connections of a worker: lists those that are ready, sends their output, and closes them.
+//! Manages a worker's connections: schedules those that are ready, sends their output, and closes
+//! them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use crate::dispatch::Wait;
 use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
 
-/// Bytes of a long output that are sent at once, about a millisecond's worth.
+/// Maximum bytes of a large output to send in one turn, which takes about a millisecond.
 const SENT_AT_ONCE: usize = 4 << 20;
 
 pub(super) struct Connections {
-    /// The number of the worker.
+    /// The index of the worker that owns these connections.
     pub number: usize,
     pub server: Arc<Server>,
     pub handle: Arc<WorkerHandle>,
@@ -40,7 +41,7 @@ pub(super) struct Connections {
     awaiting: Vec<usize>,
     /// Connections with messages to send at the end of the round.
     pub receivers: Vec<usize>,
-    /// Connections whose commands wait for keys until a moment of the monotonic clock.
+    /// The deadlines of the connections that are blocked on keys, on the monotonic clock.
     pub key_deadlines: BTreeSet<(Duration, usize)>,
     /// When the shutdown began.
     pub stopping: Option<Duration>,
@@ -74,7 +75,7 @@ impl Connections {
         }
     }
 
-    /// Ends the wait of a connection, and lets it continue with its requests.
+    /// Unblocks a connection so that it continues processing its requests.
     pub fn resume(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         (connection.blocked_on, connection.readable) = (None, true);
@@ -84,7 +85,7 @@ impl Connections {
         self.list(token);
     }
 
-    /// Runs the request of a client again, after a fetch of its records.
+    /// Retries a client's request after its records have been fetched from disk.
     pub fn retry(&mut self, client: ClientId) {
         let Some(token) = self.token_of(client) else { return };
         // Keeps `readable`: the request is already buffered, so the socket needs no extra read.
@@ -94,7 +95,8 @@ impl Connections {
         release_messages(self, token);
     }
 
-    /// Ends a connection, even if it waits. The round that serves it next closes it.
+    /// Marks a connection to be closed, even if it is blocked. It is closed the next time it is
+    /// served.
     pub fn end(&mut self, token: usize, reason: &'static str) {
         self.slab[token].end(reason);
         self.slab[token].blocked_on = None;
@@ -114,7 +116,7 @@ impl Connections {
         self.list(token);
     }
 
-    /// Serves a connection whose tunnel can be read or written.
+    /// Schedules a connection whose tunnel has become readable or writable.
     pub fn note_tunnel(&mut self, client: ClientId) {
         let Some(token) = self.token_of(client) else { return };
         let connection = &mut self.slab[token];
@@ -130,7 +132,8 @@ impl Connections {
         self.send_up_to(SENT_EARLY, token, now);
     }
 
-    /// Sends a long output. That can take milliseconds, so the caller must look at the clock afterwards.
+    /// Sends a large output. This can take milliseconds, so the caller must recheck its time slice
+    /// afterwards.
     pub fn send_long(&mut self, token: usize) {
         self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
     }
@@ -163,7 +166,7 @@ impl Connections {
             } else if !matches!(connection.client().origin(), Origin::Server(_)) {
                 self.server.stats.worker(self.number).sent(sent as u64);
             }
-            // The next round sends it.
+            // Top up the output again, so that the next round has more to send.
             connection.refill();
         }
         for error in connection.output.take_lost() {
@@ -178,7 +181,8 @@ impl Connections {
             self.handle.wake_on_completion();
         }
         let limits = connection.output_limit(self.server.config.hot());
-        // A close must not drop the reply of a committed write. It is limited, if at all, before the commit.
+        // Closing must not drop the reply to a committed write. Any limit on that reply is enforced
+        // before the commit.
         let overflows = limits.hard > 0 && connection.output.backlog() as u64 > limits.hard
             || connection.session.has_overflowed() && pending == 0;
         if overflows && !connection.ended {
@@ -194,7 +198,8 @@ impl Connections {
             self.list(token);
         }
         let connection = &mut self.slab[token];
-        // A node closes the connections of busy clients at each handover.
+        // In a cluster, linger until the replies are out, because every leadership transfer closes
+        // the connections of busy clients.
         let finished = connection.is_finished()
             && !(self.server.cluster.is_some() && connection.must_linger());
         if finished {
@@ -211,7 +216,8 @@ impl Connections {
         if self.awaiting.is_empty() {
             return;
         }
-        // Must precede the check: batches that complete later then wake the worker.
+        // Request a wake-up before checking, so that a batch that completes just afterwards is not
+        // missed.
         self.handle.wake_on_completion();
         let now = clock::monotonic();
         for token in std::mem::take(&mut self.awaiting) {
@@ -222,9 +228,9 @@ impl Connections {
         }
     }
 
-    /// Appends a message to the output of a connection, behind the replies that wait there.
+    /// Appends a message to a connection's output, after any pending replies.
     pub fn append(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
-        // An earlier message may have ended it.
+        // An earlier message may have caused the connection to be closed.
         let Some(connection) = self.slab.get_mut(token) else { return };
         if connection.ended || connection.session.is_closing() {
             return;
@@ -245,7 +251,7 @@ impl Connections {
         }
     }
 
-    /// Sends the messages of this round, for about a [`STEP`].
+    /// Sends the messages queued in this round, for about one [`STEP`].
     pub fn send_messages(&mut self) {
         if self.receivers.is_empty() {
             return;
@@ -261,20 +267,21 @@ impl Connections {
                 self.send(token, now);
             }
         }
-        // Reuses its memory.
+        // Reuse the vector's allocation.
         receivers.drain(..sent);
         receivers.append(&mut self.receivers);
         self.receivers = receivers;
     }
 
-    /// Removes the command of a connection from those that wait for keys, if it is one.
+    /// Cancels a connection's wait for keys, if it has one, and removes it from the wait queues.
     pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
         let key_wait = self.forget_key_wait(token)?;
         self.server.data.remove_waiter(key_wait.queue_id, &key_wait.waiter);
         Some(key_wait)
     }
 
-    /// The same for a command that was served.
+    /// Clears a connection's wait for keys without touching the wait queues, as is appropriate once
+    /// its command has been served.
     pub fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
         let key_wait = self.slab[token].session.end_key_wait()?;
         if let Some(moment) = key_wait.waiter.until {
@@ -288,13 +295,13 @@ impl Connections {
         self.end_key_wait(token);
         let mut connection = self.slab.remove(token);
         connection.log_end();
-        // This also ends a job that runs for the client.
+        // Marking the client as killed also cancels any job that is running for it.
         connection.client().mark_killed();
         self.tokens.remove(&connection.client().id());
         self.server.leave(&mut connection.session);
         self.server.clients.remove(connection.client().id());
         self.server.data.memory().change(connection.counted, 0);
-        // Lists of the worker may still contain the token.
+        // The worker's lists may still contain this connection's token.
         self.handle.connections().fetch_sub(1, Ordering::Relaxed);
         let client = connection.client().id();
         let is_stopping = self.server.data.shutdown().is_requested();

@@ -1,4 +1,4 @@
-//! Messages for the clients of a worker, which have not asked for them.
+//! Delivers push messages, such as Pub/Sub messages and invalidations, to a worker's clients.
 //!
 //! ```text
 //!  inbox ─▶ append to the output of each recipient ─▶ send at the end of the round
@@ -21,26 +21,27 @@ use super::connections::{Connections, note_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::dispatch::Wait;
 
-/// Recipients of a short message between two looks at the clock. A long one is sent at once, which
-/// can take a millisecond for each.
+/// Number of recipients of a short message between clock checks. A large message is sent
+/// immediately, which can take a millisecond per recipient.
 const AT_ONCE: usize = 64;
-/// Number of deliveries for which an empty queue keeps memory.
+/// Capacity that the delivery queue retains when it is empty.
 const KEPT: usize = 4096;
-/// Bytes of held invalidations above which one invalidation of all keys replaces them.
+/// If the held invalidations exceed this many bytes, they are replaced by a single invalidation of
+/// all keys.
 const MAX_HELD: usize = 16 << 10;
 
-/// Messages for clients that were received and not delivered yet.
+/// Messages that the worker has received but not yet delivered to its clients.
 #[derive(Default)]
 pub(super) struct Deliveries {
     pub queue: VecDeque<Delivery>,
-    /// Number of recipients that have the first of them already.
+    /// Number of recipients that have already been given the first queued message.
     recipients: usize,
-    /// The progress with the first [`Content::Unaddressed`].
+    /// The progress made in finding the recipients of the first [`Content::Unaddressed`].
     addressing: Addressing,
 }
 
 impl Deliveries {
-    /// Appends messages to the outputs of their recipients, for about a [`STEP`].
+    /// Appends messages to their recipients' outputs, for about one [`STEP`].
     pub fn deliver(&mut self, connections: &mut Connections) {
         if self.queue.is_empty() {
             return;
@@ -95,8 +96,8 @@ impl Deliveries {
     }
 }
 
-/// Appends a message to the output of a connection. Ends the connection instead if the message
-/// would exceed its limit.
+/// Appends a message to a connection's output, or closes the connection if that would exceed its
+/// limit.
 fn deliver_to(
     clients: &Clients,
     config: &LiveConfig,
@@ -125,7 +126,7 @@ fn deliver_to(
         return connection.held_invalidations.add(keys.clone());
     }
     let hard = connection.output_limit(config.hot()).hard;
-    // No limit is set for a client that tracks keys and reads nothing.
+    // Apply a fallback limit, because a tracking client that never reads has no configured one.
     let most = if hard > 0 { hard } else { MAX_UNSENT };
     if (connection.output.pending() + content.length()) as u64 > most {
         note_output_limit(clients, connection, "messages");
@@ -134,7 +135,8 @@ fn deliver_to(
     write(content, protocol, &mut connection.output, receivers);
 }
 
-/// Messages that wait while a transaction on another thread has the client's subscriptions.
+/// Messages that are held while a transaction on another thread has borrowed the client's
+/// subscriptions.
 #[derive(Default)]
 pub(crate) struct HeldMessages {
     contents: Vec<Content>,
@@ -149,8 +151,8 @@ pub(super) fn release_messages(connections: &mut Connections, token: usize) {
     }
 }
 
-/// Invalidations that wait for the reply of a job. That reply may have an old value, which the client
-/// would cache for ever if the invalidation came first.
+/// Invalidations that are held until a job's reply has been written. That reply may contain a stale
+/// value, which the client would cache forever if the invalidation arrived first.
 #[derive(Default)]
 pub(crate) struct HeldInvalidations {
     keys: Vec<Option<Arc<[u8]>>>,

@@ -1,5 +1,5 @@
-//! `maxmemory-clients`: disconnects the clients with the largest buffers while all buffers together
-//! exceed the limit.
+//! Enforces `maxmemory-clients` by disconnecting the clients with the largest buffers while the
+//! total exceeds the limit.
 //!
 //! ```text
 //!  a connection was served
@@ -9,16 +9,17 @@
 //!              └ served by another one: notify it; it checks the mark before it serves the client
 //! ```
 //!
-//! Memory is updated after each connection, not at the end of the round. So a round in which many
-//! buffers grow stops early. The total can exceed the limit by what each worker allows a single
-//! connection: the soft limit of its output, and one reply.
+//! The accounting is updated after each connection rather than at the end of the round, so growth
+//! across many buffers is stopped early. The total can exceed the limit by one connection's
+//! allowance per worker, which is the soft output limit plus one reply.
 
 use aryavarth_connections::net::Message;
 
 use super::connections::Connections;
 
 impl Connections {
-    /// Updates the memory of a connection. Evicts clients if the total grew beyond the limit.
+    /// Updates a connection's memory accounting, and evicts clients if the total has grown beyond
+    /// the limit.
     pub(super) fn update_memory(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         let memory = connection.memory();
@@ -26,7 +27,8 @@ impl Connections {
         if memory == counted {
             return;
         }
-        // The memory of a replay counts, but causes no disconnection of the replay or a client.
+        // The memory of an internal replay counts toward the total, but never causes the replay or
+        // a client to be disconnected.
         if !connection.session.sender().is_trusted() {
             connection.client().report_memory(memory);
         }

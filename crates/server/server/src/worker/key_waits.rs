@@ -1,7 +1,7 @@
-//! Connections whose commands wait until a key is written.
+//! Manages connections that are blocked until a key is written.
 //!
-//! The thread that writes the key runs the command again, and sends the reply to the worker of the
-//! connection. This module ends the waits for all other reasons.
+//! The thread that writes the key reruns the command and sends the reply to the connection's
+//! worker. This module handles all other ways in which such a wait can end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or repla
 const STOPPING: &str = "TRYAGAIN The node is stopping; nothing was written";
 
 impl Worker {
-    /// Answers the clients whose time has passed, or runs their commands again, for about a [`STEP`].
+    /// Replies to blocked clients whose deadline has passed, or reruns their commands, for about
+    /// one [`STEP`].
     pub(super) fn end_late_key_waits(&mut self, now: Duration) {
         while let Some((moment, token)) = self.connections.key_deadlines.first().copied()
             && moment <= now
@@ -32,7 +33,7 @@ impl Worker {
             self.connections.key_deadlines.pop_first();
             let Some(connection) = self.connections.slab.get(token) else { continue };
             if !connection.client().unblock() {
-                // The reply is on the way.
+                // The client has already been unblocked, and its reply is in flight.
                 continue;
             }
             let key_wait = connection.session.key_wait();
@@ -44,9 +45,9 @@ impl Worker {
         }
     }
 
-    /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
-    /// Only the queues in which this worker's connections wait are checked, so that the cost does not
-    /// depend on the number of shards.
+    /// Wakes consumers whose stream has expired, and serves blocked clients that a leadership
+    /// transfer delayed. Only queues on which this worker's connections are blocked are checked, so
+    /// the cost does not depend on the number of shards.
     pub(super) fn check_awaited_queues(&mut self) {
         let waits = self.connections.slab.iter().filter_map(|(_, it)| it.session.key_wait());
         let queues: BTreeSet<QueueId> = waits.map(|wait| wait.queue_id).collect();
@@ -57,7 +58,7 @@ impl Worker {
         }
     }
 
-    /// Answers a client that `CLIENT UNBLOCK` has named.
+    /// Replies to a blocked client that has been unblocked, for example by `CLIENT UNBLOCK`.
     pub(super) fn unblock(&mut self, client: ClientId, reply: UnblockReply) {
         let Some(token) = self.connections.token_of(client) else { return };
         match reply {
@@ -73,8 +74,8 @@ impl Worker {
         }
     }
 
-    /// Ends waits that make no sense any more: the shard of the keys has another leader, or the
-    /// client of another node has left.
+    /// Cancels waits that can no longer complete, because the shard has a new leader or a forwarded
+    /// client has disconnected.
     pub(super) fn check_key_waits(&mut self) {
         if self.server.cluster.is_none() {
             return;
@@ -98,8 +99,8 @@ impl Worker {
         }
     }
 
-    /// Evaluates a command that has waited as if its client had sent it now. If the shard has
-    /// another leader, the client is redirected, or the command is forwarded.
+    /// Re-evaluates a blocked command as if the client had just sent it. If the shard has a new
+    /// leader, the command is redirected or forwarded.
     fn evaluate_again(&mut self, token: usize) {
         let Some(KeyWait { waiter, .. }) = self.connections.end_key_wait(token) else { return };
         let connection = &mut self.connections.slab[token];
@@ -123,7 +124,7 @@ impl Worker {
         }
     }
 
-    /// Ends the wait of a connection with a reply.
+    /// Unblocks a connection and sends it the reply produced by `write`.
     fn answer_key_wait(&mut self, token: usize, write: impl FnOnce(&mut Reply<'_>)) {
         if self.connections.end_key_wait(token).is_none() {
             return;

@@ -23,14 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a round waits for other threads, such as the committer.
 const WAIT: Duration = Duration::from_millis(1);
 
-/// Why there is nothing to do for the connection.
+/// The reason why a connection has no work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdleState {
-    /// It waits for more bytes.
+    /// The connection is waiting for more input.
     Listening,
-    /// It waits for a moment to come, for a key, or for the eviction.
+    /// The connection is waiting for a deadline, a key, or eviction.
     Blocked,
-    /// It is closed.
+    /// The connection has been closed.
     Closed,
 }
 
@@ -57,16 +57,16 @@ impl ManualWorker {
         Ok(ManualWorker { worker, events: Events::with_capacity(16), peer, output: Vec::new() })
     }
 
-    /// Sends bytes, and runs the worker until it is idle.
+    /// Sends bytes and runs the worker until it is idle.
     ///
     /// # Panics
-    /// If the worker does not become idle.
+    /// Panics if the worker does not become idle.
     pub(crate) fn send(&mut self, mut bytes: &[u8]) -> IdleState {
         loop {
             match self.peer.write(bytes) {
                 Ok(sent) => bytes = &bytes[sent..],
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // The server has closed it.
+                // The server has closed the connection.
                 Err(_) => bytes = &[],
             }
             let idle_state = self.complete();
@@ -76,26 +76,26 @@ impl ManualWorker {
         }
     }
 
-    /// Sends a few bytes, and has the worker evaluate them. The reply may have to wait.
+    /// Sends a short request and has the worker evaluate it, without waiting for the reply.
     #[cfg(test)]
     pub(crate) fn ask(&mut self, bytes: &[u8]) {
         self.peer.write_all(bytes).expect("a few bytes have room");
-        // The bytes may arrive with the second event.
+        // Poll twice, because the bytes may arrive only with the second event.
         (0..2).for_each(|_| self.look(Duration::ZERO));
     }
 
-    /// The replies so far.
+    /// Takes the reply bytes received so far.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         self.look(Duration::ZERO);
         std::mem::take(&mut self.output)
     }
 
-    /// Closes the client's side. Returns all replies.
+    /// Closes the client's side of the connection and returns all remaining replies.
     ///
     /// # Panics
-    /// If the worker does not become idle.
+    /// Panics if the worker does not become idle.
     pub(crate) fn finish(mut self) -> (Vec<u8>, IdleState) {
-        // It fails if the server has closed it.
+        // The shutdown call fails if the server has already closed the connection.
         let _ = self.peer.shutdown(Shutdown::Write);
         let idle_state = self.complete();
         (std::mem::take(&mut self.output), idle_state)
@@ -104,7 +104,7 @@ impl ManualWorker {
     fn complete(&mut self) -> IdleState {
         let begun = clock::monotonic();
         let mut wait = Duration::ZERO;
-        // One more round than seems needed: an event may be on its way.
+        // Run an extra round even if the worker looks idle, because an event may still be pending.
         for looks in 0.. {
             self.look(wait);
             match self.idle_state() {
@@ -118,7 +118,7 @@ impl ManualWorker {
         unreachable!("it returns or hangs")
     }
 
-    /// Runs one round, which waits at most this long for events.
+    /// Runs one event loop iteration, waiting up to `longest` for events.
     fn look(&mut self, longest: Duration) {
         self.worker.poll_once(&mut self.events, longest).expect("polling for events works");
         self.worker.server.jobs.work_off(&self.worker.server);
@@ -127,13 +127,13 @@ impl ManualWorker {
 
     fn receive(&mut self) {
         let mut buffer = [0; 16 << 10];
-        // Ends if there are no bytes, at the end, and at an error.
+        // Read until the socket is empty, closed, or reports an error.
         while let Ok(length @ 1..) = self.peer.read(&mut buffer) {
             self.output.extend_from_slice(&buffer[..length]);
         }
     }
 
-    /// Why there is nothing to do for the connection; `None` if there is something.
+    /// Returns why the connection is idle, or `None` if it still has work to do.
     fn idle_state(&self) -> Option<IdleState> {
         let Some((_, connection)) = self.worker.connections.slab.iter().next() else {
             return Some(IdleState::Closed);
@@ -141,7 +141,7 @@ impl ManualWorker {
         let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;
         match connection.blocked_on {
             None if is_idle => Some(IdleState::Listening),
-            // Jobs have ended by now, so this is a wait for replicas.
+            // All jobs have finished by now, so the client must be waiting for replicas.
             Some(Wait::Job) if is_idle && self.worker.server.primary.upkeep.lock().is_some() => {
                 Some(IdleState::Blocked)
             }

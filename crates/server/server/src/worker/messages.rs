@@ -1,4 +1,5 @@
-//! Messages of other threads to a worker: connections, results of jobs, and requests to stop.
+//! Handles the messages that other threads send to a worker, such as new connections, job results
+//! and stop requests.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,7 @@ use crate::dispatch::Wait;
 use crate::proxy::{AcceptedCall, watch};
 
 impl Worker {
-    /// Handles messages for about a [`STEP`].
+    /// Handles messages from other threads for about one [`STEP`].
     pub(super) fn handle_messages(&mut self) {
         let begun = clock::monotonic();
         while let Some(message) = self.inbox.pop_front() {
@@ -91,9 +92,10 @@ impl Worker {
         self.connections.forget_key_wait(token);
         let connection = &mut self.connections.slab[token];
         connection.client().end_replica_wait();
-        // The replies of a transaction were checked one by one.
+        // A transaction's replies have already been validated individually.
         let is_transaction = connection.session.end_loan();
-        // A job that a kill has stopped may report that before the message of the kill arrives.
+        // Check the flag directly, because a job cancelled by a kill may finish before the kill
+        // message arrives.
         if connection.client().flags().killed.load(Ordering::Relaxed) {
             return self.connections.end(token, "killed");
         }
@@ -101,7 +103,8 @@ impl Worker {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).waited(kind, wait, 1);
         } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
-            // As after a command on this thread. The node that ran a forwarded one has checked it.
+            // Treat a malformed reply as it is treated for a command run on the worker. Forwarded
+            // replies were validated by the node that produced them.
             tracing::error!(
                 client = done.client.0,
                 "connection closed: a stored value is malformed"
@@ -114,7 +117,8 @@ impl Worker {
         if connection.blocked_on == Some(Wait::Leader)
             && ErrorKind::of_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
         {
-            // Consumers of queues reconnect after the loss of a server, but an error may end them.
+            // Close the connection instead of replying, because queue consumers reconnect after
+            // losing a server but may exit on an error.
             connection.session.close();
             done.reply.clear();
         }
@@ -137,7 +141,7 @@ impl Worker {
         release_messages(&mut self.connections, token);
     }
 
-    /// Accepts no more connections. Existing ones end after their last reply.
+    /// Stops accepting connections. Existing ones are closed after their last reply.
     fn stop(&mut self) {
         self.connections.stopping = Some(clock::monotonic());
         self.acceptor.stop(self.connections.poll.registry());
@@ -147,7 +151,7 @@ impl Worker {
             if self.server.data.is_sharded() && client.unblock() {
                 self.unblock(client.id(), UnblockReply::Stopping);
             }
-            // Requests of other nodes end by themselves, with an answer.
+            // Calls from other nodes close on their own once they have been answered.
             if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
                 self.connections.slab[token].stop_waiting();
                 self.connections.slab[token].session.close();

@@ -1,5 +1,5 @@
-//! A server with two queues, whose batches are completed a little later by another thread: commands on
-//! keys of either, on all keys, and in transactions.
+//! Tests a server with two write queues whose batches are completed by another thread after a short
+//! delay. Covers single-queue commands, keyspace-wide commands and transactions.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ use crate::worker::{IdleState, ManualWorker};
 /// How long a batch stays in flight.
 const FLIGHT: Duration = Duration::from_millis(2);
 
-/// The batches in flight of all queues.
+/// The in-flight batches of all queues.
 type Sky = Arc<Mutex<VecDeque<(QueueId, Arc<Proposed>)>>>;
 
 struct SlowLog(QueueId, Sky);
@@ -44,7 +44,7 @@ impl Log for SlowLog {
     }
 }
 
-/// The thread that applies and completes.
+/// A thread that applies in-flight batches to the store and completes them.
 struct Ground(Arc<AtomicBool>, JoinHandle<()>);
 
 impl Ground {
@@ -70,7 +70,8 @@ impl Ground {
     }
 }
 
-/// A server without threads, with two queues: of keys that begin with an even byte, and with an odd one.
+/// Creates a threadless server with two queues, chosen by whether a key's first byte is even or
+/// odd.
 fn server(sky: &Sky) -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");
@@ -86,7 +87,7 @@ fn server(sky: &Sky) -> Arc<Server> {
     server
 }
 
-/// What a server with two queues answers to these lines, all sent at once.
+/// Sends `lines` as one pipeline to a server with two queues, and returns the reply lines.
 fn answers(lines: &[&str]) -> Vec<String> {
     let sky = Sky::default();
     let server = server(&sky);
@@ -154,7 +155,8 @@ fn a_transaction_stays_with_its_queue() {
     let first = answers(&lines);
     let rest = ["+OK", "+OK", "+OK", queued, queued, queued, "*3"];
     assert_eq!(first[..7], rest);
-    // Of the other queue it sees what is completed, which may or may not be the case by then.
+    // `DBSIZE` sees only completed writes of the other queue, and the first `SET` may or may not
+    // have completed.
     assert_eq!((&*first[7], &*first[9], &*first[11]), (":1", ":2", "2"));
     assert!(first[8] == ":1" || first[8] == ":2", "{first:?}");
     let lines = ["SET 1 a", "WATCH 1", "SET 1 b", "MULTI", "SET 1 c", "EXEC", "GET 1"];

@@ -1,4 +1,4 @@
-//! The connections that a worker serves next, and their order.
+//! Decides the order in which a worker serves its ready connections.
 //!
 //! ```text
 //!  left by the round before   a b c d e f g h …
@@ -6,38 +6,40 @@
 //!  order                      x a b c d y e f g h …
 //! ```
 //!
-//! A round serves only some of the connections if many are ready. So that a thousand clients with
-//! work at the same moment do not delay another one until all of them are served, every fifth place
-//! belongs to a connection that became ready later.
+//! When many connections are ready, a round serves only some of them. Every fifth slot goes to a
+//! newly ready connection, so that it does not have to wait for a backlog of a thousand others.
 //!
-//! That does not help a client whose request arrives among those of a thousand new clients. So
-//! connections whose turns have been short have a queue of their own, and each round serves both.
+//! That does not help a client whose request arrives together with those of a thousand new clients.
+//! Connections whose recent turns were short therefore have a separate queue, and each round serves
+//! both queues.
 
 use std::time::Duration;
 
 use super::STEP;
 
-/// Number of connections left by earlier rounds that are served for each new one.
+/// Number of connections left over from earlier rounds that are served for each newly ready one.
 const LEFT_FOR_EACH_NEW: usize = 4;
 
-/// The queue of a connection.
+/// Selects which ready queue a connection goes into, based on how expensive it is to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weight {
-    /// Its last turns were short.
+    /// The connection's recent turns were short.
     Light,
-    /// Its last turns were long, it has had none, or it has a long output to send.
+    /// The connection's recent turns were long, it has not been served yet, or it has a large
+    /// output to send.
     Heavy,
 }
 
-/// What the last turns of a connection have cost.
+/// Tracks how long it has recently taken to serve a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RecentTurns {
-    /// Number of long turns after which the connection is heavy.
+    /// Number of further long turns after which the connection is classified as heavy.
     credit: u8,
 }
 
 impl RecentTurns {
-    /// One long turn proves nothing: the thread may have been preempted.
+    /// Number of consecutive long turns needed to demote a consistently fast connection. One is not
+    /// enough, because the thread may have been preempted.
     const MAX_CREDIT: u8 = 2;
 
     pub fn add(&mut self, turn: Duration) {
@@ -75,7 +77,7 @@ impl Ready {
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     tokens: Vec<usize>,
-    /// Number of tokens at the front that an earlier round has left.
+    /// Number of tokens at the front of the queue that are left over from an earlier round.
     left: usize,
 }
 
@@ -107,15 +109,15 @@ impl Queue {
         tokens
     }
 
-    /// Returns connections that the round did not serve. Those that it has served in part follow
-    /// them.
+    /// Puts back the connections that this round did not reach, ahead of those that it served only
+    /// in part.
     pub fn leave(&mut self, rest: Vec<usize>) {
         let served = std::mem::replace(&mut self.tokens, rest);
         self.tokens.extend(served);
         self.left = self.tokens.len();
     }
 
-    /// Reuses the memory of tokens that were [taken](Queue::take).
+    /// Reuses the allocation of a vector that was [taken](Queue::take) from this queue.
     pub fn reuse(&mut self, mut taken: Vec<usize>) {
         if self.tokens.is_empty() {
             taken.clear();
@@ -154,7 +156,7 @@ mod tests {
         let second = ready.take();
         assert_eq!(second, [100, 8, 9, 10, 11, 101, 12, 13, 14, 15, 16, 17, 18, 19, 1]);
         assert!(ready.is_empty());
-        // More new ones than others.
+        // Now there are more new connections than groups of leftover ones.
         ready.leave(vec![1, 2, 3, 4, 5]);
         (10..14).for_each(|token| ready.push(token));
         assert_eq!(ready.take(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);

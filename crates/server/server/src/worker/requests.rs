@@ -10,19 +10,21 @@ use crate::dispatch::{Flow, Wait, fetch};
 use crate::jobs::Fetches;
 use crate::run::Turn;
 
-/// Bytes of replies and published messages of a connection after which the worker continues with others.
+/// Bytes of replies and published messages that one connection may produce before the worker moves
+/// on to others.
 const REPLIED_AT_ONCE: usize = 1 << 20;
 /// Maximum number of requests that are parsed before the first of them is evaluated.
 const AHEAD: usize = 16;
-/// Bytes of unsent replies above which a client's requests wait, if no limit is set. Many clients send a whole pipeline
-/// before they read the first reply.
+/// Bytes of unsent replies above which request processing pauses if no limit is configured. This is
+/// large because many clients send a whole pipeline before reading the first reply.
 pub(super) const MAX_UNSENT: u64 = 1 << 30;
-/// The same before the client has logged in.
+/// Bytes of unsent replies above which an unauthenticated client's requests are paused.
 const MAX_UNSENT_UNKNOWN: usize = 2 << 10;
 
-/// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
+/// Returns the bytes of unsent replies above which a client's requests are paused: the lower of the
+/// soft limit and half the hard limit.
 pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize {
-    // A replay sends a whole batch before it reads a reply.
+    // Never pause an internal replay, which sends a whole batch before it reads any reply.
     if connection.session.sender().is_trusted() {
         return usize::MAX;
     }
@@ -34,7 +36,7 @@ pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize
     usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
 }
 
-/// Evaluates the requests in `bytes`; returns how many bytes were used.
+/// Evaluates the requests in `bytes` and returns how many bytes were consumed.
 pub(super) fn evaluate(
     mut turn: Turn<'_>,
     connection: &mut Connection,
@@ -46,7 +48,7 @@ pub(super) fn evaluate(
     let pause_above = pause_above(&server.config, connection);
     let start = connection.output.waiting();
     let mut used = 0;
-    // Cleared once all requests are evaluated.
+    // This flag is cleared once all complete requests have been evaluated.
     connection.is_behind = true;
     while used < bytes.len() {
         if connection.output.waiting() > pause_above {
@@ -115,7 +117,7 @@ pub(super) fn evaluate(
     used
 }
 
-/// The key of a request, and the name of the element that it reads or changes.
+/// Returns a request's key and the name of the collection element that it accesses, if any.
 fn named_element(args: Args<'_>) -> Option<(&[u8], &[u8])> {
     let argument = registry::find(args.get(0)?)?.element?;
     Some((args.get(1)?, args.get(argument.into())?))

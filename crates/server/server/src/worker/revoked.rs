@@ -1,4 +1,4 @@
-//! Closes the connections whose login or permission a change of users has revoked.
+//! Closes connections whose login or permissions have been revoked by an ACL change.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Connections {
         for token in tokens {
             let connection = &mut self.slab[token];
             let session = &mut connection.session;
-            // Only the leader knows the present user of a connection that was passed on.
+            // Only the leader knows the current user of a tunnelled connection.
             if session.tunnel().is_some() || session.sender().is_trusted() || session.needs_login()
             {
                 continue;
@@ -28,9 +28,11 @@ impl Connections {
             let replicated = self.server.replicated.as_ref();
             let awaits_reply = connection.blocked_on == Some(Wait::Job);
             let job = awaits_reply.then(|| self.server.jobs.purpose_of(session.client().id()));
-            // Before the session forgets its earlier rules.
+            // Check the job before refreshing the user, which discards the rules under which the
+            // job was admitted.
             let is_job_lost = job.flatten().is_some_and(|job| has_lost_job(acl, session, job));
-            // For other senders, another node has checked the password.
+            // Only direct clients' credentials are rechecked, because another node authenticated
+            // all other senders.
             let must_end = session.refresh_user(acl).is_none()
                 || session.sender() == Sender::Client
                     && is_revoked(acl, replicated, session.client(), &mut session.login().clone());
@@ -43,9 +45,10 @@ impl Connections {
     }
 }
 
-/// Whether the user is deleted, or has lost a permission that the client's job may use.
+/// Returns whether the user has been deleted, or has lost a permission that the client's job may
+/// need.
 pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> bool {
-    // The session keeps the rules with which the job was admitted, or wider ones.
+    // The session still holds the rules under which the job was admitted, or more permissive ones.
     let admitted = session.user();
     let mut login = session.login().clone();
     let is_kept = |user: &Arc<User>| {
@@ -56,7 +59,8 @@ pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> b
         && !login.user(acl).is_some_and(is_kept)
 }
 
-/// Whether the client receives a stream, such as `MONITOR`, and has lost the permission for it.
+/// Returns whether the client is receiving a stream, such as `MONITOR`, that it is no longer
+/// permitted to.
 fn has_lost_stream(session: &Session) -> bool {
     let may_run_any = |special: Special| {
         registry::all().filter(|command| command.special == special).any(|command| {

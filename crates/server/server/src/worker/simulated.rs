@@ -15,9 +15,9 @@ use super::Worker;
 use crate::dispatch::Wait;
 use crate::server::Server;
 
-/// One in this many rounds begins late, as a thread may be descheduled.
+/// One in this many rounds starts late, to simulate the thread being descheduled.
 const LATE: u64 = 4;
-/// Maximum delay in milliseconds.
+/// Upper bound on the simulated scheduling delay, in milliseconds.
 const LATER: u64 = 3;
 
 /// Starts the only worker of `server`, on the current machine. Returns its waker.
@@ -44,7 +44,7 @@ impl Worker {
             self.server.jobs.work_off(&self.server);
             match self.timeout() {
                 Duration::ZERO => tokio::task::yield_now().await,
-                // The next round follows when the wait is over, or after a while without events.
+                // Start the next round when the worker is woken or the timeout expires.
                 wait => drop(tokio::time::timeout(host.true_span(wait), waker.notified()).await),
             }
         }
@@ -58,7 +58,7 @@ impl Worker {
                 && !connection.half_closed
             {
                 connection.readable = true;
-                // A command must not wait for a client that has left.
+                // A command must not stay blocked after its client has disconnected.
                 let waits = matches!(connection.blocked_on, Some(Wait::Keys(_) | Wait::Leader));
                 connection.peer_closed |= waits && wire.has_client_left();
                 readable.push(token);

@@ -1,7 +1,8 @@
-//! Ends subscriptions that are no longer allowed here: users may have lost permissions, and shards may
-//! have moved.
+//! Cancels subscriptions that are no longer valid on this node, because the user has lost
+//! permissions or the shard has moved.
 //!
-//! A client can have a million subscriptions. So a check goes on in each round for about a [`STEP`].
+//! A client can have a million subscriptions, so the check is incremental and runs for about one
+//! [`STEP`] per round.
 
 use aryavarth_acl::AclStore;
 use aryavarth_base::clock;
@@ -17,19 +18,19 @@ use super::connections::Connections;
 use crate::command::pubsub::confirm;
 use crate::server::Server;
 
-/// Maximum number of subscriptions that are checked between two looks at the clock.
+/// Maximum number of subscriptions checked between two clock reads.
 const AT_ONCE: usize = 64;
 
 /// The subscriptions that a worker has yet to check.
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionCheck {
-    /// The generation of the ACL rules for the last check of permissions.
+    /// The ACL generation against which permissions were last checked.
     generation: u64,
-    /// Whether permissions have changed, too.
+    /// Whether this pass must check permissions as well as shard leadership.
     has_new_rules: bool,
-    /// Connections that are not checked, or only in part.
+    /// The connections that have not been fully checked yet.
     tokens: Vec<usize>,
-    /// The last subscription that was checked, of the last of these connections.
+    /// The last subscription checked for the connection at the end of `tokens`.
     last: Option<Subscription>,
 }
 
@@ -54,13 +55,14 @@ impl SubscriptionCheck {
         *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
 
-    /// Checks a connection that may have missed a check, as it had lent its subscriptions.
+    /// Queues a connection that may have missed a check while a transaction had borrowed its
+    /// subscriptions.
     pub fn add(&mut self, token: usize) {
         self.has_new_rules = true;
         self.tokens.insert(0, token);
     }
 
-    /// Continues the check.
+    /// Continues checking subscriptions for one time slice.
     pub fn advance(&mut self, connections: &mut Connections) {
         if self.is_finished() {
             return;
@@ -98,8 +100,8 @@ impl SubscriptionCheck {
     }
 }
 
-/// Ends the subscription to a channel whose shard another node leads now. The client has to
-/// subscribe there.
+/// Unsubscribes a client from a shard channel that another node now leads. The client must
+/// resubscribe there.
 fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name: &[u8]) {
     let session = &mut connection.session;
     let left = notifier.unsubscribe(session, Kind::Shard, name);
@@ -107,13 +109,13 @@ fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name
     confirm(&mut reply, "sunsubscribe", Some(name), left);
 }
 
-/// Whether the user may still have these subscriptions.
+/// Returns whether the user is still permitted to have these subscriptions.
 fn may_receive(
     acl: &AclStore,
     connection: &mut Connection,
     subscriptions: &[Subscription],
 ) -> bool {
-    // The connection of a deleted user is closed for that reason.
+    // The connections of a deleted user are closed by a separate check.
     let Some(user) = connection.session.refresh_user(acl) else { return true };
     let is_allowed =
         |(kind, name): &Subscription| user.permits_channel(name, *kind == Kind::Pattern);

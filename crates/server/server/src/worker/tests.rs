@@ -1,4 +1,4 @@
-//! What a worker makes of events that come together.
+//! Tests how a worker handles events that coincide.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -73,7 +73,8 @@ fn a_slow_reader_stays_until_it_reads_nothing() {
     assert!(is_closed_at(limit * 5));
 }
 
-/// Only turns are timed. The rest of a round sends to any number of connections.
+/// A large reply must be sent during its connection's turn, because only turns are time-limited.
+/// The rest of a round may send to any number of connections.
 #[test]
 #[cfg(target_os = "linux")] // Its sockets take more than `SENT_EARLY` at once.
 fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
@@ -112,7 +113,7 @@ fn a_long_message_takes_its_receiver_out_of_the_queue_of_short_turns() {
     }
 }
 
-/// What was logged.
+/// A writer that captures log output.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 

@@ -1,4 +1,5 @@
-//! The connection of a follower whose client is served by the leader: the worker only copies bytes.
+//! The follower's side of a tunnelled connection. The leader serves the client, so this worker only
+//! copies bytes.
 
 use aryavarth_connections::net::tunnel::Tunnel;
 
@@ -10,7 +11,7 @@ impl Connection {
     /// were read from the socket.
     pub(super) fn pass_requests(&mut self, scratch: &mut [u8]) -> usize {
         let Some(tunnel) = self.session.tunnel() else { return 0 };
-        // If the tunnel is closed, `refill` finds its end.
+        // Write errors are ignored here, because `refill` detects a closed tunnel.
         self.input_passed += tunnel.write(&self.input[self.input_passed..]).unwrap_or(0);
         if self.input_passed == self.input.len() {
             (self.input, self.input_passed) = (Vec::new(), 0);
@@ -33,12 +34,13 @@ impl Connection {
         received
     }
 
-    /// Returns false if the tunnel is closed.
+    /// Writes `bytes` to the tunnel. Returns `false` if it is closed.
     fn pass(&self, bytes: &[u8]) -> bool {
         self.session.tunnel().is_some_and(|tunnel| tunnel.write(bytes).is_ok())
     }
 
-    /// Whether the leader has closed the tunnel. Only the replies on this node remain to be sent.
+    /// Returns whether the leader has closed the tunnel, so that only the replies buffered on this
+    /// node remain to be sent.
     pub(super) fn has_tunnel_ended(&self) -> bool {
         self.blocked_on == Some(Wait::Tunnel)
             && self.session.tunnel().is_none_or(Tunnel::has_peer_finished)

@@ -8,7 +8,7 @@ use aryavarth_connections::stats::{Kind, Stats};
 use super::connection::Connection;
 
 impl Connection {
-    /// Notes the waits that are over, as the replies may be sent `now`.
+    /// Records the latency of the requests whose replies are ready to be sent at `now`.
     pub(super) fn note_waits(
         &mut self,
         diagnostics: &Diagnostics,

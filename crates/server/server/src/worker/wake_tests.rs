@@ -1,4 +1,5 @@
-//! A write that meets an obstacle sets no timer. The end of the obstacle wakes its worker.
+//! Tests that a write held up by an obstacle needs no timer, because clearing the obstacle wakes
+//! its worker.
 
 use std::io::Write;
 use std::sync::Barrier;
@@ -116,7 +117,8 @@ fn the_end_of_a_congestion_wakes() {
     let mut message = Publication::default();
     message.add(0, delivery());
     server.notifier.send(message);
-    // The test delivers it, in place of another worker.
+    // Take the message out of the inbox, so that the test can deliver it in place of another
+    // worker.
     server.workers.all()[0].take();
     sleeper.assert_woken_by(|| server.notifier.delivered(&delivery()));
 }
@@ -129,7 +131,8 @@ fn the_end_of_an_excess_of_data_wakes() {
     let limit_to = |bytes| data.set_only_limit(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
-    // No thread counts here, and uncounted data delays writes for only a second.
+    // Count the data by hand, because no thread does so here and uncounted data delays writes for
+    // only a second.
     data.store_for_tests().count_some(usize::MAX);
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));

@@ -27,7 +27,7 @@ use crate::startup::assemble;
 use crate::tls::{self, Tls};
 use crate::worker::ManualWorker;
 
-/// `K` stands for a key and `V` for a value.
+/// Templates for the random commands, in which `K` stands for a key and `V` for a value.
 const COMMANDS: &[&str] = &[
     "SET K V",
     "SET K V",
@@ -79,7 +79,7 @@ const VALUES: [&str; 4] = ["1", "20", "x", "yz"];
 enum Fate {
     Committed,
     Refused,
-    /// The server that proposed it never hears whether it was logged.
+    /// The proposing server never learns whether the batch was logged.
     Lost {
         logged: bool,
     },
@@ -87,13 +87,13 @@ enum Fate {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Sends these at once.
+    /// Send these commands as one pipeline.
     Ask(Vec<String>),
-    /// As many batches come to their end.
+    /// Complete this many batches with the given outcome.
     End(usize, Fate),
-    /// From now on the log takes batches, or none.
+    /// Set whether the log accepts new batches.
     Open(bool),
-    /// Another server writes, if this one has lost the lead.
+    /// Have another server write this key and value, as if this one had lost the leadership.
     Elsewhere(&'static str, &'static str),
 }
 
@@ -126,7 +126,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The log, whose batches wait for the test.
+/// A fake log whose batches stay in flight until the test decides their outcome.
 struct Whim {
     window: Option<usize>,
     flying: Mutex<Flying>,
@@ -134,10 +134,10 @@ struct Whim {
 
 #[derive(Default)]
 struct Flying {
-    /// Those without a batch were not taken.
+    /// The pending batches in order. `None` marks one that the log did not accept.
     batches: VecDeque<(BatchNumber, Option<Arc<Proposed>>)>,
     takes_none: bool,
-    /// The batches of this one fail from now on.
+    /// The chain whose remaining batches must all fail, because an earlier one was not logged.
     broken: Option<Chain>,
 }
 
@@ -170,14 +170,15 @@ impl Log for Whim {
     }
 }
 
-/// A batch. An empty one gives its number to the first batch of the next chain.
+/// Identifies a batch. The chain is needed because an empty batch's number is reused by the first
+/// batch of the next chain.
 type Place = (Chain, BatchNumber);
 
-/// What was sent, in the order in which it took effect.
+/// An entry in the history of operations, which is kept in the order in which they took effect.
 enum Said {
-    /// To the server, which evaluated it into this batch.
+    /// A command sent to the server under test, and the batch into which it was evaluated.
     Here(String, Place),
-    /// To another, in whose log this is found.
+    /// A batch written by another server.
     Elsewhere(WriteBatch),
 }
 
@@ -187,7 +188,7 @@ struct World {
     client: ManualWorker,
     term: Term,
     said: Vec<Said>,
-    /// Batches that are in the store.
+    /// The batches that have been written to the store.
     logged: Vec<Place>,
 }
 
@@ -224,7 +225,8 @@ impl World {
         }
     }
 
-    /// As in a cluster, clients wait until all batches of an earlier term have completed.
+    /// Sends commands unless batches of an earlier term are still pending, during which a cluster
+    /// would make clients wait.
     fn ask(&mut self, commands: &[String]) {
         let mut state = self.server.data.lock_queue(QueueId::FIRST);
         if state.lead(self.term) == Readiness::Pending {
@@ -236,14 +238,14 @@ impl World {
         self.client.ask(lines(commands).as_bytes());
     }
 
-    /// The oldest batch comes to its end.
+    /// Completes the oldest batch with the given outcome.
     fn end(&mut self, fate: Fate) {
         let mut flying = self.log.flying();
         let Some((number, batch)) = flying.batches.pop_front() else { return };
         let queue = self.server.data.queues_for_tests().of(QueueId::FIRST);
         if let Some(proposed) = batch {
             let fate = match fate {
-                // What comes after a batch that is missing is refused.
+                // Once a batch is missing from the log, the rest of its chain is rejected.
                 _ if flying.broken == Some(proposed.chain) => Fate::Refused,
                 fate => fate,
             };
@@ -273,7 +275,7 @@ impl World {
         if !state.is_quiet() {
             return;
         }
-        // A term of another server.
+        // Start a new term, in which the other server's write happens.
         self.term.0 += 1;
         assert_eq!(state.lead(self.term), Readiness::Ready);
         let mut batch = WriteBatch::new();
@@ -306,7 +308,8 @@ impl World {
         }
     }
 
-    /// Compares all replies, of which none of the last so many may be that something failed.
+    /// Compares all replies with those of a reference server. The final `last` commands must not
+    /// have failed.
     fn compare(mut self, last: usize) {
         let output = self.client.take_output();
         let mut replies = &*output;
@@ -325,7 +328,7 @@ impl World {
                 }
             };
             let has_failed = replies.starts_with(b"-TRYAGAIN") || replies.starts_with(b"-UNKNOWN");
-            // A key may have been touched by what failed.
+            // `EXEC` may abort because a failed write touched a watched key.
             let is_given_up = command == "EXEC" && replies.starts_with(b"*-1\r\n");
             if has_failed || is_given_up {
                 assert!(number < self.said.len() - last, "{command} failed");

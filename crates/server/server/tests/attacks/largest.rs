@@ -1,5 +1,4 @@
-//! Each command of the table, with the largest arguments that its limits allow, from a user without
-//! special permissions.
+//! Sends every command with the largest arguments that the limits allow, as an unprivileged user.
 //!
 //! ```text
 //!  COMMAND DOCS ─▶ many      the repeated argument, very often
@@ -14,14 +13,15 @@ use aryavarth_resp::{Command, Value, cmd};
 
 use super::process::{Client, LONGEST, Server, words};
 
-/// Repetitions of an argument.
+/// Number of times that a repeatable argument is repeated.
 const MANY: usize = 100_000;
-/// Number of connections that send at the same time.
+/// Number of connections that send requests concurrently.
 const CONNECTIONS: usize = 3;
-/// How long a command may take, and one that waits for other clients.
+/// How long to wait for a command's reply. Blocking commands use `TIMEOUT_IF_BLOCKED` instead.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_IF_BLOCKED: Duration = Duration::from_millis(20);
-/// Commands that a marker behind them does not end, or that end the connection.
+/// Commands that are skipped because they close the connection, or because a trailing marker cannot
+/// detect the end of their reply.
 const UNMARKED: [&str; 11] = [
     "subscribe",
     "psubscribe",
@@ -32,12 +32,12 @@ const UNMARKED: [&str; 11] = [
     "client|reply",
     "client|kill",
     "reset",
-    // Failed logins delay the next ones.
+    // `AUTH` is skipped because failed logins would delay the later ones.
     "auth",
     "flushall",
 ];
 
-/// Keys of each type, with some elements.
+/// A key of each type, with the command that populates it.
 const KEYS: [(&str, &str); 6] = [
     ("string", "SETRANGE string 30000000 x"),
     ("list", "RPUSH list a b c d"),
@@ -55,7 +55,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// The field of a map in RESP2.
+/// Looks up a field in a map that is encoded as a RESP2 array.
 fn field<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
     let Value::Array(items) = map else { panic!("{map:?}") };
     items.chunks(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1])
@@ -68,7 +68,7 @@ fn list(value: Option<&Value>) -> &[Value] {
     }
 }
 
-/// The names of all commands with their arguments, from the reply to `COMMAND DOCS`.
+/// Collects the name and arguments of every command from the reply to `COMMAND DOCS`.
 fn commands(table: &Value, found: &mut Vec<(String, Vec<Value>)>) {
     let Value::Array(table) = table else { panic!("{table:?}") };
     for pair in table.chunks(2) {
@@ -86,13 +86,13 @@ enum Size {
     Extreme(&'static str),
 }
 
-/// A request in the bytes of the protocol.
+/// A builder for an oversized request, encoded as RESP.
 struct Request<'k> {
     size: Size,
     key: &'k str,
     words: usize,
     bytes: Vec<u8>,
-    /// Whether an argument has the size.
+    /// Whether an argument has already been made oversized.
     is_large: bool,
 }
 
@@ -145,7 +145,8 @@ impl Request<'_> {
     }
 }
 
-/// Sends a request of this size. Connects again if the server has closed the connection.
+/// Sends an oversized request of the given kind, reconnecting if the server has closed the
+/// connection.
 fn send(
     client: &mut Option<Client>,
     server: &Server,
@@ -169,7 +170,7 @@ fn send(
     }
 }
 
-/// A connection of a user without special permissions.
+/// Opens a connection as an unprivileged user.
 fn guest(server: &Server) -> Client {
     let mut client = server.connect();
     let login = cmd("AUTH").arg("guest").arg("guest");
@@ -177,7 +178,7 @@ fn guest(server: &Server) -> Client {
     client
 }
 
-/// What a few requests can make the server do, apart from their size.
+/// Returns requests that cause far more work or memory use than their own size suggests.
 fn amplifying() -> Vec<Command> {
     let script = |text: &str| cmd("EVAL").arg(text).arg("0");
     let long = vec![b'x'; 5 << 20];
@@ -267,7 +268,8 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     watch.assert_undisturbed();
 }
 
-/// The request fits into the memory of clients, but its copies on the way to the log would not.
+/// The request itself fits into the client memory limit, but the copies made on its way to the log
+/// would not.
 #[test]
 fn a_write_that_is_too_long_for_the_memory_is_refused() {
     let mut server = Server::start(&[]);
@@ -277,6 +279,6 @@ fn a_write_that_is_too_long_for_the_memory_is_refused() {
     assert!(format!("{reply:?}").contains("maxmemory-clients"), "{reply:?}: {}", server.log());
     assert!(client.ask(&words("SET key").arg(vec![b'x'; LONGEST])).unwrap().is_ok());
     assert!(server.is_running());
-    // So the data can be larger than the address space.
+    // Segments must not be memory-mapped, so that the data can be larger than the address space.
     assert!(!server.mappings().contains(".seg"));
 }

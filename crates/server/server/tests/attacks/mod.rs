@@ -1,8 +1,9 @@
-//! Attacks on a real process: requests with the largest arguments, replies that no client reads, guessed
-//! passwords, forged lines of the log.
+//! Attacks on a real server process: oversized requests, replies that are never read, password
+//! guessing, and forged log lines.
 //!
-//! Most of these servers have 2 GB of address space (`ulimit -v`). To be quick, the tests set 32 MB for
-//! the longest argument, unless they are about longer ones. All other limits are the defaults.
+//! Most of these servers are limited to 2 GB of address space (`ulimit -v`). For speed, arguments
+//! are limited to 32 MB unless a test is about larger ones. All other limits have their default
+//! values.
 
 mod largest;
 mod process;

@@ -1,4 +1,4 @@
-//! A server process, its clients, and a client that measures how long it waits.
+//! Test helpers: a server process, its clients, and a probe that measures latency during an attack.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -12,12 +12,13 @@ use aryavarth_resp::{Command, Value, cmd};
 pub use aryavarth_testkit::TIMEOUT;
 use aryavarth_testkit::TestServer;
 
-/// Of the address space, in KiB.
+/// The server's address space limit, in KiB.
 const ADDRESS_SPACE: u32 = 2_000_000;
-/// The longest argument, in bytes.
+/// Maximum length of an argument, in bytes.
 pub const LONGEST: usize = 32 << 20;
 
-/// Held while a server runs. An attack uses the whole machine, and would delay the clients of another test.
+/// Serializes the tests, because an attack loads the whole machine and would delay another test's
+/// clients.
 static MACHINE: Mutex<()> = Mutex::new(());
 
 pub struct Server {
@@ -26,7 +27,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// With 2 GB of address space.
+    /// Starts a server that is limited to 2 GB of address space.
     pub fn start(settings: &[&str]) -> Server {
         let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let server = TestServer::new()
@@ -42,17 +43,17 @@ impl Server {
         self.server.is_running()
     }
 
-    /// What the process has written.
+    /// Returns the server's log output so far.
     pub fn log(&self) -> String {
         self.server.log().text()
     }
 
-    /// What the process has in its address space.
+    /// Returns the process's memory mappings.
     pub fn mappings(&self) -> String {
         std::fs::read_to_string(format!("/proc/{}/maps", self.server.process_id())).unwrap()
     }
 
-    /// What `ps` shows.
+    /// Returns the process's command line, as `ps` would show it.
     pub fn command_line(&self) -> String {
         std::fs::read_to_string(format!("/proc/{}/cmdline", self.server.process_id())).unwrap()
     }
@@ -69,7 +70,8 @@ impl Server {
         Client::connect(self.server.port())
     }
 
-    /// Measures how long another client waits, until the result is asked for.
+    /// Starts a background client that measures its worst `PING` latency until the result is
+    /// checked.
     pub fn watch(&self) -> Watch {
         let mut client = self.connect();
         let is_over = Arc::new(AtomicBool::new(false));
@@ -116,13 +118,14 @@ impl Client {
         self.0.get_ref()
     }
 
-    /// The reply; `None` if the server closes the connection, or takes too long.
+    /// Sends a command and returns its reply, or `None` if the server closes the connection or
+    /// times out.
     pub fn ask(&mut self, command: &Command) -> Option<Value> {
         self.0.send(&command.packed()).and_then(|()| self.0.receive()).ok()
     }
 
-    /// Sends a request and reads its reply without keeping it. Returns whether the reply came within
-    /// `timeout`. The connection must not be used again otherwise.
+    /// Sends a request and discards its reply. Returns whether the reply arrived within `timeout`.
+    /// If it did not, the connection must not be reused.
     pub fn send(&mut self, request: &[&[u8]], timeout: Duration) -> bool {
         const MARK: &[u8] = b"$13\r\nend of reply!\r\n";
         let end = [&b"*2\r\n$4\r\nECHO\r\n"[..], MARK].concat();
@@ -142,7 +145,7 @@ impl Client {
     }
 }
 
-/// A command from words with spaces between them.
+/// Builds a command from space-separated arguments.
 pub fn words(text: &str) -> Command {
     let mut words = text.split(' ');
     let name = words.next().unwrap();

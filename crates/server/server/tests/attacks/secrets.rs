@@ -1,4 +1,4 @@
-//! Passwords, copies of the data, and the log: what clients must not guess, read or forge.
+//! Tests that clients cannot guess passwords, read copies of the data, or forge log lines.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use socket2::{Domain, Socket, Type};
 use super::process::{Client, Server, TIMEOUT, words};
 use crate::embedded::Embedded;
 
-/// A connection from an address of this machine.
+/// Connects to the server from the given local address.
 fn connect_from(address: [u8; 4], port: u16) -> Socket {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((address, 0)).into()).unwrap();
@@ -23,8 +23,8 @@ fn connect_from(address: [u8; 4], port: u16) -> Socket {
     socket
 }
 
-/// Sends wrong passwords over many connections for some time. Returns how many were checked, and in how many
-/// whole seconds.
+/// Sends wrong passwords over many connections for a while. Returns the number of guesses checked
+/// and the elapsed whole seconds.
 fn guesses(port: u16, addresses: u8) -> (usize, usize) {
     const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     const CONNECTIONS: u8 = 120;
@@ -50,10 +50,10 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn many_connections_and_addresses_do_not_allow_many_guesses() {
     let server = Server::start(&["--requirepass", "secret"]);
-    // Three are free for each address. Then there are ten a second.
+    // Each address gets three undelayed guesses, and then ten per second.
     let (of_one, seconds) = guesses(server.port(), 1);
     assert!(of_one <= 20 + 10 * seconds, "{of_one} guesses from one address in {seconds} s");
-    // A hundred a second, from all addresses.
+    // All addresses together are limited to a hundred guesses per second.
     let (of_many, seconds) = guesses(server.port(), 60);
     assert!(
         of_many <= 60 * 3 + 50 + 100 * seconds,
@@ -79,12 +79,13 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
         client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
     }
     assert!(logs_in("secret"));
-    // Any pause since that moment would delay this login.
+    // If the repeated wrong password had throttled the address since `unpaused`, this login would
+    // be delayed.
     let right =
         Attempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
     let logins = &host.server().acl.failed_logins;
     assert_eq!(logins.wait(&right, unpaused, &mut DelayedError::default(), || true), None);
-    // Otherwise the shutdown would wait for their replies.
+    // Kill the throttled clients, because the shutdown would otherwise wait for their replies.
     let mut operator = host.client();
     operator.call(&[b"AUTH", b"secret"]);
     operator.call(&[b"CLIENT", b"KILL", b"TYPE", b"normal"]);

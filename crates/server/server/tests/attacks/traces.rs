@@ -1,4 +1,5 @@
-//! The traces that clients leave in the log: administrative commands, slow commands, latency spikes.
+//! Tests how client activity appears in the server log: administrative commands, slow commands and
+//! latency spikes.
 
 use std::time::Instant;
 
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::process::{Server, words};
 
-/// These fields of each line with this message.
+/// Returns the values of `fields` for every JSON log line whose message is `message`.
 fn lines(server: &Server, message: &str, fields: &[&str]) -> Vec<Value> {
     let log = server.log();
     let all = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -26,7 +27,7 @@ fn changes_are_logged_with_their_author_and_without_passwords() {
         "CONFIG SET timeout 500 requirepass hunter2",
         "CONFIG SET requirpass hunter3",
         "ACL SETUSER bob on hunter4",
-        // It fails in a job: there is no file of settings.
+        // `CONFIG REWRITE` fails in a background job, because the server has no configuration file.
         "CONFIG REWRITE",
         "MULTI",
         "ACL DELUSER bob",
@@ -108,7 +109,7 @@ fn renamed_commands_leave_neither_passwords_nor_their_new_names() {
     assert!(!shown.contains("hunter") && !shown.contains("hidden"), "{shown}");
 }
 
-/// The strings of a reply, with spaces between them.
+/// Flattens a reply into a single string, with its string elements separated by spaces.
 fn flat(reply: &Reply) -> String {
     match reply {
         Reply::Array(items) => Vec::from_iter(items.iter().map(flat)).join(" "),

@@ -1,4 +1,5 @@
-//! Messages and replies that many clients request and do not read.
+//! Tests that the server survives when many clients request messages and replies but never read
+//! them.
 
 use std::io::Write;
 use std::time::Duration;
@@ -47,7 +48,7 @@ fn unread_messages_and_replies_leave_the_server_alive() {
     let mut silent = Vec::new();
     for _ in 0..200 {
         let client = server.connect();
-        // Each reads nothing of about 100 MB.
+        // Each client requests about 100 MB of replies and reads none of them.
         let _ = client.stream().write_all(&cmd("GET").arg("long").packed().repeat(20));
         silent.push(client);
     }
@@ -56,7 +57,8 @@ fn unread_messages_and_replies_leave_the_server_alive() {
     watch.assert_undisturbed();
 }
 
-/// Messages and events wait for the end of their script.
+/// Pub/sub messages and events are buffered until the script that produced them finishes, so that
+/// buffer must be bounded.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn what_a_script_holds_back_is_limited() {
@@ -73,7 +75,8 @@ fn what_a_script_holds_back_is_limited() {
         client.stream().set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let reply = format!("{:?}", client.ask(&cmd("EVAL").arg(script).arg("0")));
         assert!(server.is_running(), "{script}: {}", server.log());
-        // The messages may cost the client its connection.
+        // The buffered messages may cause the client to be disconnected, in which case there is no
+        // reply.
         assert!(reply.contains("maxmemory-clients") || reply == "None", "{script}: {reply}");
         client = server.connect();
     }

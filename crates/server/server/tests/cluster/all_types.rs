@@ -1,12 +1,14 @@
-//! Writes and reads values of all core types, for the tests of samples and upgrades.
+//! Helpers that write and read values of all core data types, shared by the sample and upgrade
+//! tests.
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 
 use crate::replicated::shown;
 
-/// Above the number of elements from which on a collection is stored by elements.
+/// Number of elements in a large collection. It exceeds the threshold at which a collection is no
+/// longer stored as a single value.
 const LARGE: usize = 600;
-/// The year 2100, in milliseconds.
+/// An expiration time in the year 2100, as a Unix timestamp in milliseconds.
 const DEADLINE: &str = "4102444800000";
 
 pub fn ask(client: &mut Client, line: &str) -> String {
@@ -42,7 +44,7 @@ pub fn fill(client: &mut Client, prefix: &str) {
     }
 }
 
-/// The commands that read what [`fill`] has written.
+/// Returns the commands that read back the values written by [`fill`].
 pub fn reads(prefix: &str) -> Vec<String> {
     let reads = [
         "GET KEY:string",
@@ -61,13 +63,14 @@ pub fn reads(prefix: &str) -> Vec<String> {
     ["small", "large"].into_iter().flat_map(of_size).collect()
 }
 
-/// What [`fill`] has written, a line for each read.
+/// Reads back the values written by [`fill`], and returns one line for each command and its reply.
 pub fn contents(client: &mut Client, prefix: &str) -> String {
     let line = |read: String| format!("{read}: {}\n", without_deadlines(&ask(client, &read)));
     reads(prefix).into_iter().map(line).collect()
 }
 
-/// Hides deadlines in seconds. They depend on the clock of the machine that has written the store.
+/// Replaces expiration timestamps (in Unix seconds) with a placeholder, because they depend on the
+/// clock of the machine that wrote the store.
 pub fn without_deadlines(reply: &str) -> String {
     let hide = |word: &str| {
         let digits = word.trim_matches(['[', ']']);

@@ -1,4 +1,5 @@
-//! Backups of clusters under load: of all shards, what one moment had, wherever it is restored.
+//! Tests backups of clusters under load. A backup must be a consistent point-in-time snapshot of
+//! all shards, wherever it is restored.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,19 +17,21 @@ use tempfile::TempDir;
 
 use crate::replicated::{ask, connect, expect};
 
-/// Pairs of accounts, each in a slot of its own.
+/// Number of account pairs. Each pair has its own hash slot.
 const PAIRS: u64 = 12;
-/// What the accounts of a pair have together, always.
+/// The combined balance of each account pair, which every transfer must preserve.
 const SUM: u64 = 1_000_000;
-/// Keys that no client changes.
+/// Number of keys that no client modifies.
 const STILL: usize = 2_000;
-/// Keys that are removed, one after the other.
+/// Number of keys that the background workload deletes, in ascending order.
 const DOOMED: u64 = 4_000;
 
-/// Money that is moved and keys that are removed, until this is ended.
+/// A background workload that transfers money between accounts and deletes keys until it is
+/// stopped.
 struct Traffic {
     stop: Arc<AtomicBool>,
-    /// Keys that were removed, from the first on: a lower bound.
+    /// A lower bound on the number of keys deleted so far. Keys are deleted in order, starting with
+    /// the first.
     removed: Arc<AtomicU64>,
     moved: Arc<AtomicU64>,
     threads: Vec<JoinHandle<()>>,
@@ -82,7 +85,8 @@ fn doomed(number: u64) -> String {
     format!("doomed:{number}")
 }
 
-/// Moves money between two accounts in a transaction; says whether that was done for certain.
+/// Transfers money between two accounts in a transaction. Returns whether the transaction is known
+/// to have committed.
 fn move_money(addresses: &[String], pair: u64, amount: u64) -> bool {
     let from = format!("{{pair:{pair}}}:a");
     let to = format!("{{pair:{pair}}}:b");
@@ -113,7 +117,7 @@ fn run(mut command: Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The exit code of a command that is to fail, and what it said.
+/// Runs a command that is expected to fail, and returns its exit code and output.
 fn refused(mut command: Command) -> (i32, String) {
     let output = command.output().unwrap();
     let said = [output.stdout, output.stderr].concat();
@@ -122,20 +126,21 @@ fn refused(mut command: Command) -> (i32, String) {
     (output.status.code().unwrap(), said)
 }
 
-/// `aryavarth …` on a directory.
+/// Builds an `aryavarth` command that operates directly on a local directory.
 fn local(directory: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(crate::program());
     command.arg("--dir").arg(directory).args(words).env_remove("ARYAVARTH_ADDR");
     command
 }
 
-/// Everything, by key.
+/// Parses a TSV export into a map from keys to values.
 fn records(exported: &str) -> BTreeMap<String, String> {
     let records = exported.lines().map(|line| line.split_once('\t').unwrap());
     records.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// Gives a cluster its accounts, and keys.
+/// Imports the initial data into a cluster: the accounts, the unchanging keys and the keys to be
+/// deleted.
 fn fill(cluster: &TestCluster, scratch: &Path) {
     let still = (0..STILL).map(|number| format!("still:{number}\t{number} {}\n", "x".repeat(300)));
     let doomed = (0..DOOMED).map(|number| format!("{}\tx\n", doomed(number)));
@@ -145,8 +150,8 @@ fn fill(cluster: &TestCluster, scratch: &Path) {
     run(cluster.command(0, &["import", file.to_str().unwrap()]));
 }
 
-/// Checks a backup of a cluster under [`Traffic`], of which so many keys had been removed before it began; returns what it
-/// has.
+/// Restores a backup taken under [`Traffic`], checks that it is consistent, and returns its
+/// contents. `removed` is the number of keys deleted before the backup began.
 fn check(backup: &Path, removed: u64) -> BTreeMap<String, String> {
     run(local(backup, &["verify"]));
     let store = backup.with_extension("store");
@@ -190,7 +195,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
         last = check(&to, removed);
     }
     assert!(traffic.end() > 0, "no money was moved");
-    // Another cluster, with other shards on other nodes, comes to have the same.
+    // Restoring into a cluster with a different number of nodes and shards yields the same data.
     let other = TestCluster::start(1, 2);
     let backup = path("backup-2");
     let backup = backup.to_str().unwrap();
@@ -207,7 +212,7 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
-    // The first node leads already.
+    // Skip the first node, because it is already the leader.
     let mut leaders = ids.iter().skip(1);
     for round in 0..4 {
         let removed = traffic.removed();
@@ -216,7 +221,7 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
         let backup = cluster.command(1, &words).spawn().unwrap();
         match round {
             0 | 1 => drop(cluster.operate(1, &["transfer", "all", leaders.next().unwrap()])),
-            // Shards are split for it.
+            // Adding a node causes shards to be split.
             2 => _ = cluster.add(),
             _ => cluster.kill(0),
         }
@@ -242,7 +247,7 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
         let all = [&["restore", backup.to_str().unwrap()], words].concat();
         cluster.command(0, &all)
     };
-    // Neither takes the place of what is there.
+    // Neither a backup nor a restore overwrites existing data.
     let again = cluster.command(0, &["backup", backup.to_str().unwrap()]);
     let (code, said) = refused(again);
     assert!(code == 10 && said.contains("is not empty"), "{said}");
@@ -310,7 +315,8 @@ fn backups_have_the_libraries_of_functions() {
     run(cluster.command(0, &["set", "key", "value"]));
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
     back_up(&cluster, 0, &path("backup"));
-    // To another cluster, to a single server, and from that to another one.
+    // Restore the backup to another cluster and to a standalone server, then restore a copy of that
+    // server to a second one.
     let other = TestCluster::start(1, 2);
     run(other.command(0, &["restore", path("backup").to_str().unwrap()]));
     let greet = ["cli", "FCALL", "greet", "0"];
@@ -386,7 +392,8 @@ fn all_shards_of_a_backup_have_one_moment() {
 #[test]
 fn writes_continue_if_a_backup_does_not_release_them() {
     let cluster = TestCluster::start(1, 2);
-    // A read waits until the leader of shard 1 has taken over. `HOLD` would leave the shard out.
+    // This read waits until the leader of shard 1 has taken over. Before that, `DUMPDATA HOLD`
+    // would omit the shard.
     expect(&mut connect(&cluster, 0), &[("GET b", "nil")]);
     let hold = || {
         let mut backup = connect(&cluster, 0);

@@ -1,4 +1,4 @@
-//! Shards follow the data and the load.
+//! Tests that shards are split and rebalanced according to data size and load.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ pub fn slots(shard: &ShardStatus) -> u64 {
         .map_or(0, |(first, last)| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
 }
 
-/// The greatest amount, divided by the mean.
+/// Returns the ratio of the largest amount to the mean.
 fn imbalance(amounts: impl Iterator<Item = u64> + Clone) -> f64 {
     let most = amounts.clone().max().unwrap();
     let count = amounts.clone().count();
@@ -35,7 +35,8 @@ pub fn imbalance_of_led_slots(status: &ClusterStatus) -> f64 {
     imbalance(status.nodes.iter().map(|node| led(node.id).map(slots).sum()))
 }
 
-/// Whether all is well, nothing moves, and the size of each shard is known.
+/// Returns whether the cluster is healthy, no shard is being moved, and the size of every data
+/// shard is known.
 pub fn is_measured(status: &ClusterStatus) -> bool {
     (status.summary.state, status.summary.moves) == (Condition::Ok, 0)
         && status.shards[1..].iter().all(|shard| shard.data_bytes.is_some())
@@ -53,7 +54,7 @@ fn set_for_all(cluster: &TestCluster, name: &str, value: &str) {
     assert!(matches!(outcome, Outcome::Answered(Reply::Simple(_))), "{outcome:?}");
 }
 
-/// Keys in the slots before `end`, ordered by slot.
+/// Returns `count` keys that hash to slots below `end`, sorted by slot.
 pub fn keys_before(end: u16, count: usize) -> Vec<String> {
     let slot = |key: &String| Slot::of(key.as_bytes()).number();
     let keys = (0..).map(|number| format!("key:{number}"));
@@ -62,7 +63,7 @@ pub fn keys_before(end: u16, count: usize) -> Vec<String> {
     keys
 }
 
-/// Sends a request that may be repeated, until it is answered.
+/// Retries an idempotent request until it is answered, and returns the reply.
 pub fn insist(client: &mut Client, words: &[&str]) -> Reply {
     eventually_some(&words[..2].join(" "), || match client.ask(words) {
         Outcome::Answered(reply) => Some(reply),
@@ -117,7 +118,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let open = |address: &String| Connection::open(address).unwrap();
     let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
     loop {
-        // Each node is asked for each key, and its leader answers.
+        // Request every key from every node, and count the keys that each node serves as leader.
         let answered = connections.iter_mut().map(|connection| {
             connection.send_all(&gets).unwrap();
             gets.iter().filter(|_| connection.reply().unwrap() == Reply::Null).count() as u64
@@ -146,7 +147,7 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
         status.shards.len() == 13 && status.nodes.iter().all(|node| node.shards >= 9)
     });
     load.judge(&cluster);
-    // Only the shards of the first node get data.
+    // Write data only to the shards that have a replica on the first node.
     let shards = status(&cluster, 0).unwrap().shards;
     let mut keys = keys_before(Slot::COUNT, 600);
     keys.retain(|key| {

@@ -1,5 +1,5 @@
-//! Certificates between nodes that run out and are renewed, and an authority that gives way to another, while the
-//! cluster serves.
+//! Tests the expiry and renewal of peer certificates, and the rotation of the certificate
+//! authority, while the cluster serves requests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -35,7 +35,7 @@ impl Authority {
     }
 }
 
-/// The files of all nodes of a cluster.
+/// The directory that holds the certificate and key files of all nodes in a cluster.
 struct Files(PathBuf);
 
 impl Files {
@@ -43,7 +43,7 @@ impl Files {
         std::fs::write(self.0.join(format!("{node}.{kind}")), text).unwrap();
     }
 
-    /// Gives a node a certificate that holds for so long.
+    /// Issues a certificate for a node's peer address that expires after `valid`.
     fn issue(&self, cluster: &TestCluster, node: usize, authority: &Authority, valid: Duration) {
         self.issue_for(cluster.peer(node).rsplit_once(':').unwrap().0, node, authority, valid);
     }
@@ -74,7 +74,7 @@ fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestClust
     (cluster.secured_by(directory).begun(), files)
 }
 
-/// Has all nodes read their certificates again.
+/// Sends `SIGHUP` to every node and waits until it has reloaded its certificates.
 fn reload(cluster: &TestCluster) {
     let reloaded = "peer certificates reloaded";
     let before: Vec<usize> = (0..3).map(|node| cluster.count_in_log(node, reloaded)).collect();
@@ -95,7 +95,8 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);
     }
-    // It is good enough to connect to others, but names another host.
+    // This certificate lets the new node connect to the others, but they cannot connect back
+    // because it names the wrong host.
     files.issue_for("10.1.2.3", 3, &authority, YEAR);
     let mut cluster = cluster.secured_by(directory.path());
     (0..3).for_each(|node| cluster.run(node));
@@ -111,7 +112,8 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     assert_eq!(nodes(&cluster), 4);
 }
 
-/// A node that restarts needs connections to and from all others.
+/// Restarts a node, which forces new connections to and from all other nodes, and waits until the
+/// cluster is healthy.
 fn restart(cluster: &mut TestCluster, node: usize) {
     cluster.kill(node);
     cluster.run(node);
@@ -138,11 +140,12 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
             && problems(status).matches("peer-tls-cert-file expired on").count() == 3
     });
     let id = cluster.id(2);
-    // Connections that are open go on.
+    // Established connections keep working after the certificates expire.
     load.await_more(300);
     cluster.kill(2);
     cluster.start_process(2);
-    // Each side has an expired certificate, so it depends on who is the first to check.
+    // Both sides have an expired certificate, so the logged reason depends on which side verifies
+    // first.
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
     eventually("a reason is logged", || reasons.iter().any(|it| cluster.count_in_log(0, it) > 0));
     await_cause(&cluster, 0, id, "certificate-expired", "renew `peer-tls-cert-file`");
@@ -166,7 +169,7 @@ fn the_status_follows_each_reloaded_certificate() {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);
     }
-    // The files with the number 9 are those of the first node's port for clients.
+    // The files numbered 9 hold the certificate and key for the first node's client port.
     files.issue_for("localhost", 9, &authority, YEAR);
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let port = aryavarth_testkit::free_port(cluster.address(0).rsplit_once(':').unwrap().0);
@@ -187,7 +190,7 @@ fn the_status_follows_each_reloaded_certificate() {
     assert!(http_get(&admin, "/metrics").contains("aryavarth_certificate_warning_seconds{"));
     files.issue_for("localhost", 9, &authority, YEAR);
 
-    // An expired authority is mentioned only if no valid one is beside it.
+    // An expired certificate authority is reported only if the same file contains no valid one.
     let expired = Authority::valid_until(2001);
     files.trust(1, &[&expired]);
     expect("ok", "in peer-tls-ca-cert-file expired on");
@@ -222,7 +225,7 @@ fn an_authority_gives_way_to_another_while_the_cluster_serves() {
     (0..3).for_each(|node| files.trust(node, &[&new]));
     reload(&cluster);
     restart(&mut cluster, 1);
-    // What is wrong is not used.
+    // An invalid certificate file is rejected on reload, and the old certificate stays in use.
     files.write(0, "pem", "no certificate");
     cluster.signal(0, "-HUP");
     cluster.await_log(0, "the old ones stay in use", 1);

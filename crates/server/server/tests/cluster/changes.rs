@@ -1,4 +1,4 @@
-//! The change stream, as `CHANGES` and `aryavarth changes` show it.
+//! Tests the change stream through the `CHANGES` command and `aryavarth changes`.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
@@ -11,7 +11,7 @@ use crate::replicated::{ask, connect, expect, roles, shown};
 
 const KEEP: &[&str] = &["--changes-keep", "1h"];
 
-/// A running `aryavarth changes --json`.
+/// A change stream consumer: a child process that runs `aryavarth changes --json`.
 struct Consumer {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -26,14 +26,16 @@ impl Consumer {
         Consumer { process, lines }
     }
 
-    /// The next position and command.
+    /// Returns the stream position and command of the next change, or `None` if the consumer has
+    /// exited.
     fn next(&mut self) -> Option<(String, String)> {
         let line: Value = serde_json::from_str(&self.lines.next()?.unwrap()).unwrap();
         let words = line["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
         Some((line["position"].as_str().unwrap().to_owned(), words.collect::<Vec<_>>().join(" ")))
     }
 
-    /// As `next`, from a consumer that must not end.
+    /// Returns the stream position and command of the next change. Panics if the consumer has
+    /// exited.
     fn expect_next(&mut self) -> (String, String) {
         self.next().unwrap_or_else(|| {
             let errors = std::io::read_to_string(self.process.stderr.take().unwrap());
@@ -72,14 +74,15 @@ fn a_consumer_continues_after_a_restart() {
     let options = ["--from", &position, "--limit", "2"];
     assert_eq!(Consumer::start(&site, &options).commands(), ["SET other 1", "DEL user:2"]);
 
-    // A consumer does not delay the end of the server, which would wait 10 seconds for it.
+    // A connected consumer must not hold up shutdown until the server's 10-second timeout expires.
     let begun = std::time::Instant::now();
     assert!(server.terminate().unwrap().success() && begun.elapsed().as_secs() < 10);
     let mut set = std::process::Command::new(crate::program());
     set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]);
     assert!(set.status().unwrap().success());
 
-    // Writes to the directory are not recorded.
+    // Offline writes to the data directory bypass the change stream, so the consumer is told that
+    // changes were lost.
     let _server = site.start_single(0, KEEP);
     let output = site.command(0, &["changes", "--from", &position]).output().unwrap();
     assert!(String::from_utf8(output.stderr).unwrap().contains("CHANGESLOST"));
@@ -107,7 +110,8 @@ fn a_client_waits_for_a_change_of_its_keys() {
     }
 }
 
-/// The batch has no room for the value a second time.
+/// A very large value does not fit into the write batch twice, so the change stream records only
+/// its key.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_very_long_value_is_reported_by_its_key() {
@@ -122,13 +126,15 @@ fn a_very_long_value_is_reported_by_its_key() {
     assert_eq!(Consumer::start(&site, &["--no-wait"]).commands(), expected);
 }
 
-/// Increments some counters in turn. Writes with an unknown outcome may count.
+/// Increments ten counters in round-robin order. A write with an unknown outcome may still take
+/// effect.
 fn count(cluster: &TestCluster, writes: usize) {
     let mut client = Client::new(cluster.running());
     (0..writes).for_each(|number| _ = client.ask(&["INCR", &format!("counter:{}", number % 10)]));
 }
 
-/// Each counter must have had each value once, and in order.
+/// Asserts that the consumer sees every value of every counter exactly once and in order. Returns
+/// the last stream position.
 fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
     let mut client = Client::new(cluster.running());
     let last = std::array::from_fn::<u64, 10, _>(|key| {
@@ -196,6 +202,6 @@ fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
     let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(KEEP).begun();
     cluster.await_shards(3);
     count(&cluster, 100);
-    // The position of a consumer that has not seen the splits yet.
+    // `1:0` is the stream position of a consumer that has not seen the shard splits yet.
     assert_counted(&cluster, &mut Consumer::start(&cluster, &["--from", "1:0"]));
 }

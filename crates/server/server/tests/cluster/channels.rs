@@ -1,11 +1,11 @@
-//! Channels in a cluster, with publishers on all nodes at once.
+//! Tests pub/sub in a cluster, with concurrent publishers on all nodes.
 
 use aryavarth_testkit::{Connection, Reply, TestCluster};
 
-/// Messages of each publisher.
+/// Number of messages that each publisher sends.
 const MESSAGES: usize = 500;
 
-/// The elements of a message.
+/// Reads the next pub/sub message and returns its elements as strings.
 fn message(connection: &mut Connection) -> Vec<String> {
     let word = |reply: Reply| match reply {
         Reply::Bulk(bytes) => String::from_utf8(bytes).unwrap(),
@@ -18,7 +18,7 @@ fn message(connection: &mut Connection) -> Vec<String> {
     }
 }
 
-/// A connection to a node that has subscribed to a channel.
+/// Opens a connection to `node` and subscribes it to `channel`.
 fn subscriber(cluster: &TestCluster, node: usize, channel: &str) -> Connection {
     let mut connection = Connection::open(cluster.address(node)).unwrap();
     connection.send(&["SUBSCRIBE", channel]).unwrap();
@@ -39,7 +39,7 @@ fn messages_reach_the_subscribers_of_every_node_in_order() {
         }
     }
     for publisher in &mut publishers {
-        // Only the subscribers of its own node are counted.
+        // `PUBLISH` counts only the subscribers on the publisher's own node.
         (0..MESSAGES).for_each(|_| assert_eq!(publisher.reply().unwrap(), Reply::Integer(1)));
     }
     for subscriber in &mut subscribers {

@@ -1,4 +1,4 @@
-//! Clients that other people wrote, as they are.
+//! Tests a cluster with unmodified third-party client libraries.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use redis::RedisResult;
 use redis::cluster::{ClusterClient, ClusterClientBuilder, ClusterConnection, cluster_pipe};
 use redis::cluster_read_routing::RandomReplicaStrategy;
 
-/// How long something may take to come true.
+/// Maximum time to wait for the client to recover after a node is killed.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn builder(cluster: &TestCluster) -> ClusterClientBuilder {
@@ -31,7 +31,8 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_finds_its_way_and_a_new_leader() {
     let mut cluster = TestCluster::plan(3, 6).timeouts(Timeouts::Short).begun();
-    // In pipelines this client does not follow `MOVED`.
+    // Wait until leadership is balanced, because the `redis` crate does not follow `MOVED` in
+    // pipelines.
     cluster.await_spread();
     let client = builder(&cluster).build().unwrap();
     let mut connection = client.get_connection().unwrap();
@@ -39,7 +40,7 @@ fn the_redis_crate_finds_its_way_and_a_new_leader() {
         set(&mut connection, &key, number).unwrap();
         assert_eq!(get(&mut connection, &key).unwrap(), Some(number));
     }
-    // A pipeline over many slots, and a command that it splits.
+    // Send a pipeline that spans many slots, then an `MGET` that the client splits by slot.
     let mut pipeline = cluster_pipe();
     keys().for_each(|(key, _)| _ = pipeline.cmd("INCR").arg(key));
     let sums: Vec<u64> = pipeline.query(&mut connection).unwrap();
@@ -48,7 +49,7 @@ fn the_redis_crate_finds_its_way_and_a_new_leader() {
     keys().for_each(|(key, _)| _ = all.arg(key));
     assert_eq!(all.query::<Vec<u64>>(&mut connection).unwrap(), sums);
 
-    // This client adds the replies of all masters.
+    // The `redis` crate sums the `DBSIZE` replies of all masters.
     assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut connection).unwrap(), 60);
 
     // A client that prefers replicas finds none, and reads from the masters.
@@ -59,8 +60,8 @@ fn the_redis_crate_finds_its_way_and_a_new_leader() {
     }
     assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut reader).unwrap(), 60);
 
-    // This client learns where a slot is from `MOVED` alone, and a node that is gone sends none: as with any cluster of
-    // Redis, an application that is refused connects again.
+    // The `redis` crate updates its slot map only on `MOVED`, which a dead node never sends. As
+    // with Redis Cluster, the application has to reconnect when its connection is refused.
     cluster.kill(cluster.chief());
     let since = Instant::now();
     for (key, number) in keys() {

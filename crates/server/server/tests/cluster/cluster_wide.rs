@@ -1,4 +1,5 @@
-//! Cluster-wide settings and users: they reach nodes that run, return, and join.
+//! Tests that cluster-wide settings and users propagate to running, restarted and newly joined
+//! nodes.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +10,10 @@ use crate::replicated::{ask, connect, expect, roles, shown};
 
 const USERS: &str = "user default on nopass ~* &* +@all\nuser bob on >old ~* +@all\n";
 pub const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-/// The start of the SHA-256 digest of the password `hunter2`.
+/// A prefix of the SHA-256 digest of the password `hunter2`.
 const DIGEST: &str = "f52fbd32b2b3b86f";
 
-/// Three nodes with `timeout` 100 and the user `bob`.
+/// Starts three nodes, each configured locally with `timeout` 100 and the user `bob`.
 pub fn start(
     settings: &'static [&'static str],
     shards: Option<u16>,
@@ -28,7 +29,8 @@ pub fn start(
     (cluster.begun(), directory)
 }
 
-/// Asks the node itself, also if it is a follower of a replicated server.
+/// Runs a command on the given node itself. `READONLY` stops a follower of a replicated server from
+/// forwarding it.
 pub fn ask_node(cluster: &TestCluster, node: usize, line: &str) -> String {
     let mut connection = connect(cluster, node);
     ask(&mut connection, "READONLY");
@@ -40,7 +42,8 @@ fn await_reply(cluster: &TestCluster, node: usize, line: &str, expected: &str) {
     eventually(&what, || ask_node(cluster, node, line) == expected);
 }
 
-/// Sends a command again while the meta group elects a leader.
+/// Runs a command that changes the cluster-wide configuration, retrying while the meta group elects
+/// a leader.
 pub fn change(cluster: &TestCluster, node: usize, line: &str) -> String {
     let mut reply = String::new();
     eventually(line, || {
@@ -64,7 +67,8 @@ fn a_sharded_cluster_shares_settings_and_users() {
     assert_eq!(ask_node(&cluster, 1, "CONFIG GET timeout"), "[timeout 200]");
     await_reply(&cluster, 2, "CONFIG GET maxmemory", "[maxmemory 1073741824]");
 
-    // A node that sees only the new user of a name closes the connections of the deleted one.
+    // If a user is deleted and recreated, a node closes the old user's connections even if it never
+    // observed the deletion.
     let mut bob = connect(&cluster, 2);
     expect(&mut bob, &[("AUTH bob old", "OK")]);
     change(&cluster, 0, "ACL CLUSTER-DELUSER bob");
@@ -74,7 +78,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
         status["configuration"]["differing_users"] == json!({})
     });
 
-    // A node that is down misses changes.
+    // A node that was down during changes applies them before it serves its first client.
     let mut bob = connect(&cluster, 1);
     expect(&mut bob, &[("AUTH bob old", "OK")]);
     cluster.kill(2);
@@ -95,7 +99,8 @@ fn a_sharded_cluster_shares_settings_and_users() {
         ],
     );
 
-    // The node's file neither overrides the cluster's users nor gets them.
+    // `ACL LOAD` does not override cluster-wide users, and `ACL SAVE` does not write them to the
+    // node's file.
     let steps = [("ACL LOAD", "OK"), ("ACL SAVE", "OK"), ("ACL USERS", "[alice default]")];
     expect(&mut connect(&cluster, 2), &steps);
     let saved = std::fs::read_to_string(directory.path().join("2.acl")).unwrap();
@@ -148,7 +153,8 @@ fn refuse_what_cannot_be_shared(cluster: &TestCluster) {
     cluster.await_status(0, "something is stored", |status| status["configuration"] == nothing);
 }
 
-/// Local changes override cluster-wide entries until these are set again.
+/// Checks that local changes override cluster-wide entries, and appear in the status, until those
+/// entries are set again.
 fn show_and_end_differences(cluster: &TestCluster) {
     cluster.await_healthy();
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
@@ -207,7 +213,7 @@ fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
     assert_eq!(change(&cluster, leader, "CONFIG CLUSTER-SET timeout 200"), "OK");
     assert_eq!(change(&cluster, follower, "ACL CLUSTER-SETUSER default >hunter2"), "OK");
 
-    // The status waits until the follower has saved its topology.
+    // `CLUSTER STATUS` does not reply until the follower has persisted its topology.
     let mut operator = connect(&cluster, follower);
     expect(&mut operator, &[("AUTH hunter2", "OK")]);
     assert!(ask(&mut operator, "CLUSTER STATUS").contains(r#""users":["default","u0""#));
@@ -228,7 +234,7 @@ fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
 fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
     let mut cluster = crate::replicated::start();
     let [leader, follower, _] = roles(&cluster);
-    // The only client that the leader still admits.
+    // With `maxclients` set to 1, this connection is the only one that the leader admits.
     let mut other = connect(&cluster, leader);
     expect(&mut other, &[("CONFIG CLUSTER-SET maxclients 1", "OK")]);
     let answers = |cluster: &TestCluster| {

@@ -1,4 +1,5 @@
-//! The command line, as a client of a cluster: any node's address will do.
+//! Tests the command-line tool as a cluster client. It must work when given the address of any
+//! node.
 
 use std::io::Write;
 use std::path::Path;
@@ -9,7 +10,7 @@ use aryavarth_testkit::{
     Log, Process, TestCluster, Timeouts, eventually_some, free_port, is_port_free,
 };
 
-/// What a command prints, if it succeeds.
+/// Runs a CLI command against `node`, asserts that it succeeds, and returns its standard output.
 fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
     let output = cluster.command(node, words).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -17,7 +18,7 @@ fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// What the prompt prints for lines that are piped into it.
+/// Pipes `lines` into the interactive prompt and returns its output.
 fn converse(cluster: &TestCluster, node: usize, lines: &str) -> String {
     let mut command = cluster.command(node, &["cli"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -60,7 +61,7 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
     let words: Vec<&str> = ["rm"].into_iter().chain(some.iter().map(String::as_str)).collect();
     print(&cluster, 2, &words);
     assert_eq!(print(&cluster, 1, &["count"]).trim(), "7");
-    // One of them is not there any more, the other goes.
+    // `key:0` no longer exists, which is reported as an error, but `key:6` is still removed.
     let output = cluster.command(0, &["rm", "key:0", "key:6"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("key:0"));
@@ -89,7 +90,7 @@ fn of_several_nodes_the_first_that_is_there_is_asked() {
     });
     assert_eq!(run(&["get", "key"]), (Some(0), "value\n".to_owned()));
     cluster.await_status(1, "copies are not missing", |status| status["state"] == "at-risk");
-    // For a moment, the other nodes take the dead one for reachable.
+    // Retry, because the other nodes briefly continue to report the dead node as reachable.
     let (code, said) = eventually_some("the node is unreachable", || {
         Some(run(&["cluster", "status"])).filter(|(_, said)| said.contains("unreachable for"))
     });
@@ -127,18 +128,18 @@ fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("in.tsv");
     let copy = directory.path().join("out.tsv");
-    // Some keys come twice: the later value is to stay.
+    // Some keys appear twice in the file, and the later value must win.
     let line = |number: usize| format!("key:{}\tvalue {number}\n", number % (RECORDS - 500));
     std::fs::write(&file, (0..RECORDS).map(line).collect::<String>()).unwrap();
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
     let mut importing = import(&cluster, 1, &file);
     let mut transfers = 0;
-    // The first node leads already.
+    // Skip the first node, because it is already the leader.
     for id in ids.iter().cycle().skip(1) {
         if importing.try_wait().unwrap().is_some() {
             break;
         }
-        // On a busy machine one may take too long.
+        // A leadership transfer may time out on a busy machine, so failures are tolerated.
         let (code, _) = cluster.operate(0, &["transfer", "all", id]);
         transfers += usize::from(code == Some(0));
         std::thread::sleep(Duration::from_millis(100));
@@ -157,7 +158,8 @@ fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
 fn a_cluster_that_runs_is_not_started_again() {
     let program = crate::program();
     let directory = tempfile::tempdir().unwrap();
-    // A node also listens for the others, and for operators. Connections of other tests may have these ports.
+    // A node also listens on a peer port and an admin port, which connections of other tests may be
+    // occupying.
     let is_free = |port: u16| is_port_free("127.0.0.1", port);
     let mut ports = std::iter::repeat_with(|| free_port("127.0.0.1"));
     let mut port = || ports.find(|port| is_free(port + 10_000) && is_free(port + 20_000)).unwrap();

@@ -1,5 +1,5 @@
-//! The volumes of a replicated server are copied to create a staging environment, which can reach
-//! production and has the same secret.
+//! Tests a staging environment created by copying the volumes of a replicated server. The copies
+//! can reach production and share its secret, but must not disturb it.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually, eventually_som
 
 use crate::replicated::{ask, connect};
 
-/// The exit code of a node that may not run, and of a command that is refused.
+/// The exit code of a node that is not allowed to run, and of a rejected command.
 const REFUSED: Option<i32> = Some(14);
 
 /// Plans three nodes whose `join` setting lists exactly these three.
@@ -71,7 +71,8 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
     await_reply(&production, 0, "SET snapshots none", "OK");
     let before = members(&production, 0);
 
-    // A supervisor starts the copies again and again, while their originals run and while one is down.
+    // Simulate a supervisor that keeps restarting the copies, first while all the original nodes
+    // run and then while one is down.
     for node in 0..3 {
         staging.start_process(node);
         assert_eq!(staging.await_end(node), REFUSED, "{}", staging.log(node));

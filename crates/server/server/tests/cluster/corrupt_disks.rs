@@ -1,5 +1,6 @@
-//! Bits that flip on the disks of nodes: never served, and repaired from the other nodes.
-//! The scripts `corrupt_*.txt` of the simulation have the cases that need no real file or process.
+//! Tests that data corrupted by bit flips on a node's disk is never served, and is repaired from
+//! the other nodes. Cases that need no real file or process are covered by the simulation's
+//! `corrupt_*.txt` scripts.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,7 +14,7 @@ use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 use crate::load::Load;
 
 const KEYS: usize = 60;
-/// The exit codes of a node that may not run, and of a store that is corrupt.
+/// The exit code of a node that is not allowed to run.
 const REFUSED: Option<i32> = Some(14);
 const CORRUPT: Option<i32> = Some(3);
 
@@ -35,20 +36,21 @@ fn set(client: &mut Client, number: usize, value: &str) {
 fn write(cluster: &TestCluster) {
     let mut client = Client::new(cluster.addresses());
     (0..KEYS).for_each(|number| set(&mut client, number, &value(number)));
-    // All replicas have them.
+    // Wait until every replica has all the keys.
     for node in 0..3 {
         await_read(cluster, node);
     }
 }
 
-/// What a node itself has of a key.
+/// Reads a key from the node's local replica. Returns `None` if the connection fails.
 fn read(cluster: &TestCluster, node: usize, number: usize) -> Option<Reply> {
     let mut connection = Connection::open(cluster.address(node)).ok()?;
     connection.ask(&["READONLY"]).ok()?;
     connection.ask(&["GET", &key(number)]).ok()
 }
 
-/// Waits until a node itself has all keys, and never has another value.
+/// Waits until the node's local replica contains all keys, asserting that it never returns a wrong
+/// value.
 fn await_read(cluster: &TestCluster, node: usize) {
     for number in 0..KEYS {
         eventually(&format!("node {node} does not have {}", key(number)), || {
@@ -63,7 +65,7 @@ fn await_read(cluster: &TestCluster, node: usize) {
     }
 }
 
-/// Turns over a bit of these bytes in the log of a node.
+/// Finds `bytes` in the node's log segments and flips one bit of the first byte.
 fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
     let (path, place) = find(&cluster.store(node).join("segments"), bytes);
     let file = File::options().read(true).write(true).open(path).unwrap();
@@ -72,7 +74,7 @@ fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
     file.write_all_at(&[byte[0] ^ 1], place).unwrap();
 }
 
-/// Gives a key another value on one node, with a valid checksum.
+/// Overwrites a key on one node only, so that its replica diverges although the checksum is valid.
 fn forge(cluster: &mut TestCluster, node: usize, number: usize) {
     cluster.stop(node);
     let store = KvStore::open(cluster.store(node)).unwrap();
@@ -93,7 +95,7 @@ fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
     panic!("{bytes} is not in {}", folder.display());
 }
 
-/// Has a node lead all shards, now and whatever the balance.
+/// Transfers the leadership of all shards to `node`, overriding leader balancing.
 fn let_lead(cluster: &TestCluster, node: usize) {
     let id = cluster.id(node).to_string();
     eventually("it does not lead", || {
@@ -111,11 +113,13 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
     let_lead(&cluster, leader);
     rot(&cluster, leader, &value(7));
     let mut connection = Connection::open(cluster.address(leader)).unwrap();
-    // A handover that was decided on before it was made to lead may still come.
+    // Retry, because a leadership transfer scheduled before the node was made leader may still
+    // happen.
     eventually("the corruption is not reported", || {
         match connection.ask(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
-            // The read has waited for the repair. On a busy machine, that may take too long.
+            // The read waited for the repair and then succeeded. On a busy machine it may time out
+            // with `IOERR` instead.
             Reply::Bulk(bytes) if cluster.count_in_log(leader, "corrupt record found") > 0 => {
                 assert_eq!(bytes, value(7).as_bytes());
                 true
@@ -144,7 +148,8 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     let load = Load::start(&cluster);
     load.await_more(200);
     cluster.allow_exit(2);
-    // No other node has this key, and with two wrong bits no guess finds it.
+    // Make the key unrecoverable: no other node has it, and it cannot be guessed once two of its
+    // bits are flipped.
     rot(&cluster, 2, &key(KEYS));
     rot(&cluster, 2, &key(KEYS)[1..]);
     eventually(
@@ -153,7 +158,8 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     );
     assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
     assert!(cluster.count_in_log(2, "cannot be repaired in place") > 0, "{}", cluster.log(2));
-    // With `on-damage = "stop"`, the node is what it was, and so is its store.
+    // With `on-damage = "stop"`, the node keeps its identity and its store instead of being
+    // replaced.
     let mut command = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
     let stopped = cluster.start_command(2, command.args(["--on-damage", "stop"]));
     stopped.allow_exit();
@@ -162,7 +168,8 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
         let reply = read(&cluster, 2, KEYS);
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
-        // It ends if it ended before the corrupt place was moved out of the way of its next start.
+        // The node exits at startup if its previous run stopped before it had set the corrupt
+        // record aside.
         opens || stopped.status().is_some_and(|status| status.code() == CORRUPT)
     });
     drop(stopped);
@@ -170,7 +177,8 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     assert!(card.contains("phase = \"member\""), "{card}");
     cluster.run(2);
     if opens {
-        // Allowed to be replaced again, it is.
+        // Now that replacement is allowed again, the node exits and is replaced on its next
+        // startup.
         assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
         cluster.run(2);
     }
@@ -204,10 +212,10 @@ fn the_only_replica_is_not_removed() {
     }
 }
 
-/// Writes a large hash and some strings. Each node then has another corrupt field.
+/// Writes a large hash and some strings, then corrupts a different field of the hash on each node.
 fn corrupt_a_field_on_each_node(cluster: &TestCluster) {
     let mut client = Client::new(cluster.addresses());
-    // In one command, so that no field is also in an outdated block.
+    // Write all fields with one command, so that no field also appears in an obsolete block.
     let pairs: Vec<String> = (100..200).flat_map(|number| [key(number), value(number)]).collect();
     let words: Vec<&str> =
         ["HSET", "hash"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
@@ -241,8 +249,8 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
     corrupt_a_field_on_each_node(&cluster);
     for node in 0..3 {
         let has_logged = |text: &str| cluster.count_in_log(node, text) > 0;
-        // A comparison of the replicas may rewrite the record before the scrub finds it.
-        // The node then only quarantines the old place.
+        // A replica comparison may rewrite the record before the scrub finds it. In that case the
+        // node only quarantines the record's old location.
         eventually(&format!("node {node} does not repair its record"), || {
             has_logged("corrupt record repaired")
                 || (has_logged("corrupt region quarantined") && !has_logged("corrupt record found"))

@@ -1,4 +1,5 @@
-//! A small change sends little to a follower, whatever the type and the size of the value.
+//! Tests that a small update causes little replication traffic, regardless of the type and size of
+//! the value.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use aryavarth_testkit::Connection;
 use crate::cost_table::{MAX_BYTES, Subject, execute, sections};
 use crate::replicated::{ask, connect, roles, start};
 
-/// The type of each row, and its first command.
+/// The rows of the cost table to measure, each identified by its data type and its first command.
 const ROWS: [(&str, &str); 9] = [
     ("string", "EXPIRE"),
     ("string", "APPEND"),
@@ -21,8 +22,8 @@ const ROWS: [(&str, &str); 9] = [
 ];
 const OPERATIONS: usize = 24;
 
-/// The bytes that have arrived at the peer address of a follower, once it has all writes. They
-/// include framing and heartbeats.
+/// Waits until the followers have all writes, then returns the total bytes received at the address
+/// `peer`, including framing and heartbeats.
 fn received(leader: &mut Connection, peer: &str) -> u64 {
     assert_eq!(ask(leader, "WAIT 2 0"), "2");
     let sockets = Command::new("ss").args(["--tcp", "--info", "--numeric", "src", peer]).output();

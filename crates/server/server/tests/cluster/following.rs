@@ -1,5 +1,5 @@
-//! A replicated server or a sharded cluster follows a Redis. A single server takes the place
-//! of the Redis.
+//! Tests a replicated server or sharded cluster that replicates from a Redis primary. A standalone
+//! server stands in for Redis.
 
 use std::io::{Read, Write};
 use std::process::Stdio;
@@ -32,7 +32,7 @@ fn migrate(cluster: &TestCluster, node: usize, words: &[&str]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The reply of the node that has the key.
+/// Sends a command to the node that serves its key, and returns the reply as text.
 fn reply(cluster: &TestCluster, line: &str) -> String {
     match Client::new(cluster.running()).ask(&line.split(' ').collect::<Vec<_>>()) {
         Outcome::Answered(reply) => shown(&reply),
@@ -130,7 +130,8 @@ fn the_data_stays_until_a_snapshot_is_complete() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let replica_of = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port());
     expect(&mut connect(&cluster, leader), &[("SET old 1", "OK"), (&replica_of, "OK")]);
-    // The answers to `INFO`, and then to the greeting of a replica.
+    // Act as a fake primary that answers the replication handshake and then sends only the start of
+    // a snapshot. `INFO` is answered separately.
     let greeting = format!(
         "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$999\r\nREDIS0010",
         "0".repeat(40)
@@ -138,7 +139,7 @@ fn the_data_stays_until_a_snapshot_is_complete() {
     listener.set_nonblocking(true).unwrap();
     let info = || ask(&mut connect(&cluster, leader), "INFO replication");
     let mut connections = Vec::new();
-    // The node begins again if an answer is late.
+    // Keep accepting connections, because the node reconnects if a reply is late.
     eventually("no snapshot arrives", || {
         if let Ok((mut connection, _)) = listener.accept() {
             let mut request = [0; 64];

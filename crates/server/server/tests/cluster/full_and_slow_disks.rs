@@ -1,4 +1,4 @@
-//! Disks that are full or slow, under load.
+//! Tests clusters under load whose disks are full or slow.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -25,7 +25,7 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
     load.await_all_written(BOUND);
     for round in 0..2 {
         disk.fill();
-        // Until the log has to grow, no client notices.
+        // A full disk has no visible effect until the log has to grow, so write large values.
         let mut filler = Client::impatient(cluster.addresses());
         let value = "x".repeat(100_000);
         let before = cluster.count_in_log(1, "full");
@@ -50,7 +50,8 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
     drop(disk);
 }
 
-/// Asks the current leader of a key. A full disk is an answer.
+/// Sends a command to the current leader for its key, retrying on every error except the `MISCONF`
+/// error of a full disk.
 fn ask_leader(
     cluster: &TestCluster,
     known: &mut BTreeMap<String, Connection>,
@@ -78,7 +79,7 @@ fn ask_leader(
     })
 }
 
-/// Nothing but the stores is on them, so nothing but deletes can make space.
+/// The disks contain only the stores, so deleting keys is the only way to free space.
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
@@ -121,20 +122,20 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
             !is_full(&ask(&["SET", "after", &value]))
         });
     }
-    // The cluster is not always whole again: a node whose replicas had stopped before the deletes may lack the space for a
-    // snapshot.
+    // Cluster health is not checked here, because a node whose replicas stopped before the deletes
+    // may lack the space to receive a snapshot.
     drop(cluster);
     drop(disks);
 }
 
-/// Delays system calls of a process until it is dropped.
+/// A guard that uses `strace` to delay a process's system calls until the guard is dropped.
 pub struct Slowness {
     strace: Child,
     log: NamedTempFile,
 }
 
 impl Slowness {
-    /// Delays each sync of a process by `micros`. Needs root and `strace`.
+    /// Delays each disk sync of a process by `micros` microseconds. Requires root and `strace`.
     pub fn of(process: &str, micros: u32) -> Slowness {
         let inject = format!("inject=fdatasync,fsync,msync:delay_exit={micros}");
         Slowness::attach(&["-f", "-e", "trace=fdatasync,fsync,msync", "-e", &inject, "-p", process])
@@ -160,7 +161,7 @@ impl Slowness {
         Slowness { strace, log }
     }
 
-    /// Waits until it has held up so many syncs.
+    /// Waits until at least `syncs` disk syncs have been delayed.
     fn await_held_up(&self, syncs: usize) {
         let log = || std::fs::read_to_string(self.log.path()).unwrap();
         eventually("syncs are delayed", || log().matches("(DELAYED)").count() >= syncs);
@@ -169,7 +170,8 @@ impl Slowness {
 
 impl Drop for Slowness {
     fn drop(&mut self) {
-        // It lets go of the process when it is asked to end, not when it is killed.
+        // Send `SIGINT`, because `strace` releases the traced process on a graceful exit but not
+        // when it is killed.
         send_signal(&self.strace.id().to_string(), "-INT");
         let _ = self.strace.wait();
     }
@@ -181,7 +183,7 @@ fn the_others_go_on_when_a_disk_is_slow() {
     let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
-    // A follower in most shards, and the leader of most.
+    // First slow down a node that follows most shards, then the node that leads the most.
     let chief = cluster.chief();
     for node in [(chief + 1) % 3, chief] {
         let slowness = Slowness::of(&cluster.process(node), 150_000);

@@ -1,4 +1,4 @@
-//! Clusters that grow, shrink, and refuse.
+//! Tests adding, moving and removing nodes, and the rejection of unsafe membership changes.
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster, Timeouts, eventually};
@@ -47,7 +47,8 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
-    // The leader that all nodes know cannot lead: another one led meanwhile, and has logged something in every group.
+    // Make node 0, which all nodes know, ineligible to lead: while it is down, another leader
+    // appends entries to every Raft group.
     cluster.kill(0);
     for node in 1..5 {
         cluster.kill(node);
@@ -78,12 +79,12 @@ fn a_node_restarts_at_another_address_once_that_is_confirmed() {
         let mut nodes = status["nodes"].as_array().unwrap().iter();
         status["state"] == "ok" && nodes.any(|node| node["peer"] == elsewhere.peer(0))
     });
-    // Now each majority needs it.
+    // With node 2 down, every quorum needs the node that moved.
     cluster.kill(2);
     read_all(&cluster, 10);
 }
 
-/// How many replicas of each group there are, and how many groups a node has, by its id.
+/// Returns the number of voters in each Raft group, and the number of groups hosted by node `id`.
 fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
     let groups = status["shards"].as_array().unwrap().iter();
     let voters = groups.map(|group| group["voters"].as_array().unwrap().len()).collect();
@@ -112,7 +113,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     let status = cluster.status(0).unwrap();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "active"));
     assert_eq!(replicas(&status, id), (vec![3; 5], 5));
-    // With force, each has one copy.
+    // With `--force`, the drain succeeds and leaves each shard with a single replica.
     let (code, said) = cluster.operate(0, &["drain", &named, "--force", "--until-done"]);
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(replicas(&cluster.status(0).unwrap(), id), (vec![1; 5], 0));
@@ -120,7 +121,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     let (code, said) = cluster.operate(0, &["undrain", &named]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
-    // With a fourth it can be spared.
+    // Once a fourth node has joined, the node can be removed without `--force`.
     cluster.add();
     cluster.await_healthy();
     cluster.allow_exit(2);
@@ -130,14 +131,14 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
         status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
     });
     assert_ne!(cluster.await_end(2), Some(0));
-    // It is removed by force, too.
+    // `remove` also accepts `--force` for a node whose replicas are needed.
     let (code, said) = cluster.operate(0, &["remove", &cluster.id(1).to_string(), "--force"]);
     assert_eq!(code, Some(0), "{said}");
     assert_ne!(cluster.await_end(1), Some(0));
     read_all(&cluster, 100);
 }
 
-/// The lowest number of voters that a group has besides this node.
+/// Returns the smallest number of voters in any Raft group, not counting node `id`.
 fn fewest_copies_without(status: &serde_json::Value, id: u64) -> usize {
     let groups = status["shards"].as_array().unwrap().iter();
     let voters = groups.map(|group| group["voters"].as_array().unwrap());
@@ -201,10 +202,10 @@ fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
     let keys: Vec<String> = (0..40).map(|number| format!("key:{number}")).collect();
     keys.iter().for_each(|key| assert_eq!(one.ask(&["SET", key, "1"]).unwrap(), ok));
     cluster.kill(1);
-    // The connection to it has ended by now.
+    // Give the forwarding node time to notice that its connection to the killed node is closed.
     std::thread::sleep(std::time::Duration::from_millis(300));
     for key in &keys {
-        // Until there is a new leader.
+        // Retry until a new leader has been elected.
         let reply = loop {
             match one.ask(&["INCR", key]).unwrap() {
                 Reply::Error(error) if error.starts_with("CLUSTERDOWN ") => {}

@@ -1,7 +1,8 @@
-//! A planned handover leaves no outcome unknown: a request has an effect only if its reply says so.
+//! Tests that a planned leadership transfer leaves no request with an unknown outcome: a request
+//! takes effect only if its reply reports success.
 //!
-//! Each request of a client adds one item to that client's list. In the end, the list has as many
-//! items as the client has got successful replies.
+//! Each request appends one item to the list of the client that sent it. At the end, the length of
+//! each list must equal the number of successful replies that its client received.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -15,10 +16,11 @@ use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 use crate::replicated::{self, ask, connect, expect, roles, shown};
 
 const FORWARDING: &[&str] = &["--routing", "forward"];
-/// Errors that say that the request had no effect.
+/// Prefixes of the error replies that guarantee that the request had no effect.
 const REFUSALS: [&str; 6] =
     ["TRYAGAIN", "MOVED", "CLUSTERDOWN", "MASTERDOWN", "LOADING", "EXECABORT"];
-/// It has a string that is too long for a worker.
+/// A script that pushes one item. It first builds a string that is too large for a worker thread,
+/// so it runs as a long script.
 const LONG_PUSH: &str = "string.rep('x', 1100000) return redis.call('RPUSH', KEYS[1], 'item')";
 const LONG_READ: &str = "string.rep('x', 1100000) return redis.status_reply('read')";
 
@@ -48,7 +50,7 @@ impl Kind {
     }
 }
 
-/// A client that stays with one node.
+/// A client that always writes through the same node and counts its acknowledged writes.
 struct Writer {
     kind: Kind,
     address: String,
@@ -58,7 +60,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Returns when the connection ends, or the client stops.
+    /// Sends requests until the connection closes or the writer is stopped, collecting unexpected
+    /// errors in `surprises`.
     fn converse(&self, surprises: &mut Vec<String>) -> std::io::Result<()> {
         let mut connection = Connection::open(&self.address)?;
         let requests = self.kind.requests(&self.list);
@@ -86,7 +89,7 @@ impl Writer {
     }
 }
 
-/// A client of each kind at each node.
+/// A set of running writers, with one of each kind connected to each node.
 struct Writers(Vec<(Arc<Writer>, JoinHandle<Vec<String>>)>);
 
 impl Writers {
@@ -131,7 +134,7 @@ fn transfer(cluster: &TestCluster, to: usize) {
     eventually(&order, || ask(&mut connect(cluster, to), &order) == "OK");
 }
 
-/// Restarts each node as the leader, and as a follower.
+/// Restarts each node under load, once while it is the leader and once while it is a follower.
 fn restart_all(mut cluster: TestCluster) {
     let writers = Writers::start(&cluster);
     for (leader, stopped) in [(0, 0), (1, 1), (2, 2), (1, 0), (2, 1), (0, 2)] {
@@ -204,7 +207,8 @@ fn a_slow_reader_gets_all_replies_of_the_old_leader() {
     transfer(&cluster, next);
     other.reply().unwrap_err();
     sleep(Duration::from_millis(300));
-    // A closed socket would answer this by a reset, and discard its unsent bytes.
+    // If the server had fully closed the socket, this `PING` would trigger a TCP reset and discard
+    // the unsent replies.
     slow.send(&["PING"]).unwrap();
     slow.reply().unwrap();
     assert_eq!(slow.reply().unwrap(), Reply::Integer(1));

@@ -1,4 +1,4 @@
-//! The last entries of Raft logs keep their segments only for a while.
+//! Tests that the entries retained at the end of a Raft log do not pin their segments indefinitely.
 
 use aryavarth_testkit::eventually;
 
@@ -20,9 +20,11 @@ fn entries_of_the_idle_meta_group_do_not_keep_the_first_segment() {
     assert!(first.exists());
     let writes: Vec<_> = (0..1000).map(|number| format!("SET key {number:08000}")).collect();
     for _ in 0..28 {
-        // A pipeline would become so few entries that all are kept.
+        // Send the writes one at a time, because a pipeline would be batched into so few Raft
+        // entries that all of them would be retained.
         writes.chunks(1).for_each(|write| execute(client, write));
-        // In a log of 64 MB, the entries would be old by their place alone.
+        // Keep the log below 64 MB. Otherwise the entries would count as old merely because of
+        // their position in it.
         eventually("compaction does not keep up", || disk_bytes() < 52 << 20);
     }
     eventually("the first segment stays", || !first.exists());

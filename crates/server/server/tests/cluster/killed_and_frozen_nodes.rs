@@ -1,4 +1,4 @@
-//! Nodes that die, freeze, stop and come back, under load.
+//! Tests clusters under load while nodes are killed, frozen, stopped and restarted.
 
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,8 @@ fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
 
 #[test]
 fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
-    /// A node that has handed over closes its connections after this time without a request.
+    /// Idle time after which a stopping node closes its client connections, once it has transferred
+    /// leadership.
     const SILENCE: Duration = Duration::from_millis(50);
     let mut cluster = TestCluster::start(3, 1);
     let mut redirected = 0;
@@ -75,7 +76,8 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
             let mut connection = Connection::open(cluster.address(node)).unwrap();
             let key = format!("key:{client}");
             let mut set = move || (Instant::now(), connection.ask(&["SET", &key, "value"]));
-            // The first reply comes before the node stops. A follower redirects at once.
+            // Get the first reply before the node is stopped. If the node is a follower, that reply
+            // is already a redirect.
             let (mut sent, mut reply) = set();
             std::thread::spawn(move || {
                 let mut last_write = None;
@@ -93,7 +95,8 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
                 (Ok(Reply::Error(why)), since_write) if why.starts_with("MOVED") => {
                     redirected += usize::from(since_write.is_some());
                 }
-                // A busy machine has delayed this writer.
+                // The machine was busy and delayed this writer long enough for its connection to be
+                // closed as idle.
                 (Err(_), Some(since_write)) if since_write >= SILENCE => {}
                 other => panic!("{other:?}"),
             }

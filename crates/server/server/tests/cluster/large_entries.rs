@@ -1,4 +1,5 @@
-//! Commands that write large collections. Leaders keep their shards, and other clients are served.
+//! Tests that commands that write large collections neither trigger elections nor block other
+//! clients.
 
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use crate::replicated::{ask, expect};
 const MEMBERS: usize = 100_000;
 const ATTEMPTS: usize = 10;
 
-/// How many leaders were elected since the start, without planned transfers.
+/// Returns the number of leader elections since startup, excluding planned leadership transfers.
 fn elections(cluster: &TestCluster) -> isize {
     let count = |what| (0..3).map(|node| cluster.count_in_log(node, what) as isize).sum::<isize>();
     count("elected leader of shard") - count("moving leadership of shard")
 }
 
-/// Keeps the leaders where they are, so that no client is redirected.
+/// Pins each shard to its current leader, so that no client is redirected.
 fn pin_leaders(cluster: &TestCluster) {
     let status = cluster.status(0).unwrap();
     for shard in status["shards"].as_array().unwrap() {
@@ -25,11 +26,11 @@ fn pin_leaders(cluster: &TestCluster) {
             cluster.operate(0, &["transfer", &number, &leader]).0 == Some(0)
         });
     }
-    // A transfer that had begun before is finished and taken back by then.
+    // Allow any leadership transfer that was already in flight to finish and be reverted.
     std::thread::sleep(Duration::from_secs(1));
 }
 
-/// A connection to the leader of a key.
+/// Returns a connection to the leader of the shard that owns `key`.
 fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
     let mut connections = (0..3).map(|node| Connection::open(cluster.address(node)).unwrap());
     let leads = |connection: &mut Connection| {
@@ -38,10 +39,11 @@ fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
     connections.find_map(|mut it| leads(&mut it).then_some(it)).unwrap()
 }
 
-/// Runs a command that creates `target`. Writes of another client begin after it, and end before it.
+/// Runs a long command that creates `target`, and checks that another client's writes can start and
+/// finish while it runs. Returns the command's reply.
 fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
     let [mut client, mut other] = [(); 2].map(|()| leader_of(cluster, "other{s}"));
-    // The command may end first if this thread is late.
+    // Try several times, because the long command may finish first if this thread is delayed.
     for _ in 0..ATTEMPTS {
         ask(&mut client, &format!("DEL begun{{s}} {target}"));
         client.send_all(&[vec!["SET", "begun{s}", target], line.split(' ').collect()]).unwrap();
@@ -81,12 +83,13 @@ fn large_commands_cause_no_elections() {
     assert_eq!(overtake(&cluster, "SUNIONSTORE {s}2 {s}", "{s}2"), number(MEMBERS));
     assert_eq!(overtake(&cluster, "ZUNIONSTORE {s}4 2 {s} {s}3", "{s}4"), number(MEMBERS));
     assert_eq!(overtake(&cluster, "COPY {s} {s}5", "{s}5"), number(1));
-    // The effects of a transaction are in one entry: here 200,000, as a member has two elements.
+    // All writes of a transaction go into one Raft entry. Here that is 200,000 writes, because each
+    // sorted set member is stored as two elements.
     ask(&["MULTI"], Reply::Simple("OK".to_owned()));
     ask(&["ZUNIONSTORE", "{s}6", "1", "{s}"], Reply::Simple("QUEUED".to_owned()));
     ask(&["EXEC"], Reply::Array(vec![number(MEMBERS)]));
     ask(&["DEL", "{s}2", "{s}4", "{s}5", "{s}6"], number(4));
-    // An election that a late heartbeat has caused takes no longer.
+    // Wait long enough for any election triggered by a late heartbeat to complete.
     std::thread::sleep(Duration::from_secs(2));
     assert!(elections(&cluster) <= before, "leaders lost their shards");
 }

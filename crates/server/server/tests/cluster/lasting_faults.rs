@@ -1,4 +1,5 @@
-//! Faults that do not end, with real connections. The simulation has the same faults in all variants.
+//! Tests persistent network faults over real connections. The simulation covers all variants of the
+//! same faults.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,7 +16,7 @@ fn start_on(network: Network) -> TestCluster {
     TestCluster::plan(3, None).timeouts(Timeouts::Shipped).with(REPLICATED).on(network).begun()
 }
 
-/// The reply to a write of 3 kB.
+/// Writes a 3 kB value through `node`, and returns the reply or the I/O error as text.
 fn write(cluster: &TestCluster, node: usize) -> String {
     let connection = Connection::open(cluster.address(node));
     let reply =
@@ -78,7 +79,8 @@ fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
 #[ignore = "needs root"]
 fn a_follower_without_a_link_to_its_leader_is_not_ready() {
     let cluster = start_on(Network::new(3));
-    // One of the two leads the meta group, or the leader does.
+    // Partition each follower in turn, because any of the three nodes may be leading the meta
+    // group.
     for place in [1, 2] {
         let roles = roles(&cluster);
         let leader = roles[0];
@@ -102,7 +104,7 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
     let [leader, slow, fast] = roles(&cluster);
     let lines = cluster.network().lines.as_ref().unwrap();
     [leader, fast].into_iter().for_each(|from| lines.set(from, slow, Weather::Narrow(250_000)));
-    // The slow follower needs 20 seconds for these.
+    // Write 5 MB, which takes the slow follower 20 seconds to receive.
     let mut connection = connect(&cluster, leader);
     let value = "x".repeat(100_000);
     for number in 0..50 {

@@ -1,4 +1,4 @@
-//! A replicated cache whose nodes have little memory or small volumes.
+//! Tests a replicated server used as a cache, on nodes with little memory or small volumes.
 
 use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
@@ -18,7 +18,7 @@ fn the_index_of_each_node_stays_within_its_limit() {
     ];
     let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Long).with(settings).begun();
     let mut client = connect(&cluster, roles(&cluster)[1]);
-    // Each item is too long for a block.
+    // Each list item is too long to share a block, so it needs its own index entry.
     for list in 0..10 {
         let list = list.to_string();
         client.call(&[&[b"RPUSH", list.as_bytes()][..], &[&[7; 250][..]; 1000]].concat());

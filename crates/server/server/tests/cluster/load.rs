@@ -1,4 +1,5 @@
-//! Clients at work on a cluster, and what they saw.
+//! A background client workload that records a history of requests and replies, and checks it for
+//! linearizability.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +14,15 @@ use parking_lot::Mutex;
 
 use crate::balance::insist;
 
-/// Clients that follow redirects. Beside them, each node has one that stays with it.
+/// Number of clients that follow redirects. In addition, each node gets one client that talks only
+/// to that node.
 const CLIENTS: u64 = 6;
-/// Keys that are set, removed and claimed.
+/// Number of register keys, which are written with `SET`, `DEL` and `SET NX`.
 const REGISTERS: u64 = 8;
-/// Keys that are only counted up.
+/// Number of counter keys, which are written only with `INCR`.
 const COUNTERS: u64 = 4;
 
-/// Nanoseconds since the first call of this.
+/// Returns the nanoseconds elapsed since this function was first called.
 fn now() -> u64 {
     static ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(ZERO.elapsed().as_nanos()).unwrap()
@@ -38,7 +40,8 @@ fn keys() -> impl Iterator<Item = String> {
     (0..REGISTERS).map(register).chain((0..COUNTERS).map(counter))
 }
 
-/// How long this process has waited. While it was stopped itself, so were its clients: that does not count.
+/// A stopwatch for timeouts. It excludes periods in which the test process was suspended, because
+/// its clients could make no progress then.
 struct Waited {
     last: Instant,
     sum: Duration,
@@ -49,7 +52,8 @@ impl Waited {
         Waited { last: Instant::now(), sum: Duration::ZERO }
     }
 
-    /// Asked often, the time since the beginning.
+    /// Returns the time waited so far. It must be called frequently, because each call adds at most
+    /// 200 ms.
     fn so_far(&mut self) -> Duration {
         aryavarth_testkit::check_processes();
         self.sum += self.last.elapsed().min(Duration::from_millis(200));
@@ -58,7 +62,8 @@ impl Waited {
     }
 }
 
-/// Clients at work.
+/// A set of client threads that send random requests to a cluster and record the history of their
+/// calls.
 pub struct Load {
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Vec<Call<String>>>>,
@@ -73,7 +78,8 @@ impl Load {
         Load::of(cluster, clients, Duration::from_millis(2))
     }
 
-    /// Only the clients that follow redirects, with a pause after each request.
+    /// Starts a light workload that uses only the clients that follow redirects, and sleeps for
+    /// `pause` after each request.
     pub fn light(cluster: &TestCluster, pause: Duration) -> Load {
         Load::of(
             cluster,
@@ -98,7 +104,7 @@ impl Load {
         self.seen.lock().iter().filter(|call| call.end.is_some()).count()
     }
 
-    /// Waits until so many more requests were answered.
+    /// Waits until `more` additional requests have been answered.
     pub fn await_more(&self, more: usize) {
         let mut waited = Waited::begin();
         let before = self.answered();
@@ -108,7 +114,7 @@ impl Load {
         }
     }
 
-    /// Waits until each key was written once more: all shards serve.
+    /// Waits until every key has been written again, which shows that all shards are available.
     pub fn await_all_written(&self, within: Duration) {
         let mut waited = Waited::begin();
         let since = now();
@@ -131,7 +137,7 @@ impl Load {
         keys().filter(|key| !written.contains(key.as_str())).collect()
     }
 
-    /// Ends it: what was seen.
+    /// Stops the clients and returns the recorded history.
     pub fn end(self) -> Vec<Call<String>> {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
@@ -140,8 +146,8 @@ impl Load {
         Arc::into_inner(self.seen).unwrap().into_inner()
     }
 
-    /// Ends it, when the cluster is whole again, and judges: no order of what was seen contradicts it, and
-    /// all replicas have the same in the end.
+    /// Waits until the cluster is healthy, stops the clients, and asserts that all replicas
+    /// converge and that the history is linearizable.
     pub fn judge(self, cluster: &TestCluster) {
         cluster.await_healthy();
         let mut seen = self.end();
@@ -152,8 +158,8 @@ impl Load {
     }
 }
 
-/// All replicas of a key come to have the same value. What is read of it on the way was seen too: from a
-/// follower that may not be behind as from a leader.
+/// Waits until all replicas of `key` agree on its value. The reads are added to the history,
+/// because a follower read with zero staleness must be as linearizable as a read from the leader.
 fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
     let mut client = Client::new(cluster.running());
     let mut replicas = 0;
@@ -176,7 +182,8 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
         loop {
             let led = read(&mut || insist(&mut client, &["GET", key]));
             match read(&mut || replica.ask(&["GET", key]).unwrap()) {
-                // In a cluster of three each node has all, unless it has just been stopped by something.
+                // `MOVED` means that the node has no replica of the key. With three nodes, every
+                // node has all shards unless it was just interrupted, so retry until the timeout.
                 Reply::Error(error)
                     if error.starts_with("MOVED")
                         && (cluster.running().len() > 3 || waited.so_far() > TIMEOUT) =>
@@ -187,8 +194,8 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
                     replicas += 1;
                     break;
                 }
-                // It has had no message from its leader just now, or a request that no client waits for was done
-                // between the two.
+                // Retry: either the follower has not heard from its leader recently, or an
+                // abandoned request was applied between the two reads.
                 has => {
                     assert!(waited.so_far() < TIMEOUT, "{key} at {address}: {has:?}, not {led:?}")
                 }

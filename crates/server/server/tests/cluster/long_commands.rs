@@ -1,4 +1,4 @@
-//! Long commands that lock their keys, while shards are split and their leaders change.
+//! Tests long-running commands that hold key locks while shards are split and leaders change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,15 @@ use std::time::Duration;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually};
 
-/// Keys in different quarters of the slots, so that splits move some of them.
+/// List keys that hash to different quarters of the slot range, so that shard splits move some of
+/// them.
 const LISTS: [&str; 4] = ["a", "b", "c", "d"];
-/// Items at the start. With so many, `SORT` runs on another thread.
+/// Initial number of items in each list. It is large enough for `SORT` to run on a background
+/// thread.
 const LENGTH: usize = 11_000;
 
-/// Sorts a list into itself, and appends to it at the same time.
+/// Shared state of a workload that repeatedly sorts lists in place while concurrently appending to
+/// them.
 #[derive(Default)]
 struct Work {
     is_over: AtomicBool,
@@ -30,7 +33,8 @@ impl Work {
         }
     }
 
-    /// Appends items until the end, and checks that the list has each acknowledged item once.
+    /// Appends items until the workload stops, then checks that the list contains each acknowledged
+    /// item exactly once.
     fn append(&self, mut client: Client, key: &str) {
         let mut acknowledged: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
         for item in (LENGTH..).map(|item| item.to_string()) {
@@ -52,7 +56,7 @@ impl Work {
         assert!(acknowledged.is_empty(), "{key} has lost {acknowledged:?}");
     }
 
-    /// Waits until each list was sorted twice more.
+    /// Waits until each list has been sorted two more times.
     fn await_sorts(&self) {
         let counts = || self.sorted.iter().map(|count| count.load(Ordering::Relaxed));
         let before: Vec<usize> = counts().collect();
@@ -73,7 +77,7 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
         let [mut writer, sorter] = [(); 2].map(|()| Client::new(cluster.addresses()));
         let push: Vec<&str> =
             ["RPUSH", key].into_iter().chain(items.iter().map(|it| &**it)).collect();
-        // The first splits may leave the outcome unknown.
+        // Retry, because the initial shard splits may leave the outcome of a write unknown.
         let mut is_done = |words: &[&str]| matches!(writer.ask(words), Outcome::Answered(_));
         assert!((0..5).any(|_| is_done(&["DEL", key]) && is_done(&push)), "{key} is not created");
         let [appending, sorting] = [(); 2].map(|()| Arc::clone(&work));
@@ -82,7 +86,7 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
     }
     work.await_sorts();
     cluster.add();
-    // And the meta group.
+    // Wait for 13 Raft groups: 12 shards plus the meta group.
     cluster.await_status(0, "no shard is split", |it| it["shards"].as_array().unwrap().len() == 13);
     for node in 0..2 {
         work.await_sorts();

@@ -1,4 +1,4 @@
-//! `aryavarth cluster recover` after two of three nodes are lost.
+//! Tests `aryavarth cluster recover` after two of three nodes are lost.
 
 use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
@@ -15,7 +15,8 @@ fn await_replies(cluster: &TestCluster, node: usize, line: impl Fn(u32) -> Strin
     }
 }
 
-/// Nodes 1 and 2 are lost. Node 0 has all writes before `meanwhile`.
+/// Kills nodes 1 and 2, calls `meanwhile`, and then recovers the cluster from node 0, which holds
+/// all earlier writes.
 fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
     let (exit, said) = cluster.operate(0, &["recover"]);
     assert!(exit != Some(0) && said.contains("nothing to recover"), "{said}");
@@ -56,7 +57,7 @@ fn a_sharded_cluster_continues_from_its_last_node() {
         .timeouts(Timeouts::Short)
         .with(&["--routing", "forward"])
         .begun();
-    // No shard is split while a node is down.
+    // Wait for the initial splits first, because shards are not split while a node is down.
     cluster.await_shards(3);
     cluster.await_healthy();
     recover(cluster, |_| ());
@@ -74,7 +75,7 @@ fn a_replicated_server_continues_from_a_node_that_was_restarted() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     let mut cluster = replicated::start_with(Timeouts::Short);
-    // Without node 1, each write needs node 2.
+    // With node 1 down, every write must reach node 2 to commit.
     cluster.kill(1);
     await_replies(&cluster, 0, |key| format!("SET {key} old"), "OK");
     cluster.run(1);
@@ -93,7 +94,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     cluster.await_healthy();
     [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
 
-    // The removed node does not know the only survivor.
+    // The removed node has never heard of the only survivor, so it needs that address to join.
     cluster.set_join(Some(cluster.peer(spare).to_owned()));
     cluster.run(2);
     cluster.await_log(2, "is no longer a member", 1);
@@ -104,7 +105,8 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     assert_eq!(exit, Some(0), "{said}");
     await_replies(&cluster, spare, |key| format!("GET {key}"), "old");
 
-    // The lost nodes start without reaching a survivor, and forget the last one.
+    // Restart the lost nodes while the survivors are down, and have them remove the last survivor
+    // they know from their membership.
     let forgotten = cluster.id(spare).to_string();
     [2, spare].into_iter().for_each(|node| cluster.kill(node));
     [0, 1, heir].into_iter().for_each(|node| cluster.run(node));

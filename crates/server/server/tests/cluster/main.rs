@@ -1,13 +1,16 @@
-//! Clusters of real processes on this machine, under load, while nodes are killed, paused, stopped and
-//! added; and what their clients saw, checked.
+//! End-to-end tests that run clusters of real server processes on the local machine.
+//!
+//! A typical test puts the cluster under load while nodes are killed, paused, stopped and added.
+//! The clients record every request and reply in a history. Afterwards, the test checks that the
+//! history is linearizable, that the counters are exact, and that all replicas hold the same data.
 //!
 //! ```text
 //!  clients ── SET GET INCR DEL, each reply noted ──▶ nodes on 127.0.0.x, killed and paused meanwhile
 //!     └──▶ history ─▶ linear? counters exact? replicas equal?
 //! ```
 //!
-//! A request that was sent and got no answer may have been done or not, at any time: its outcome stays
-//! unknown.
+//! A request that was sent but never answered has an unknown outcome. The checks allow it to take
+//! effect at any later time, or not at all.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
@@ -71,12 +74,13 @@ mod wrong_directories;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Says something; not as `eprintln`, which is not shown of a test that passes.
+/// Writes a line directly to stderr. Unlike the output of `eprintln!`, it is shown even if the test
+/// passes.
 fn report(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// The command line, which starts nodes.
+/// Returns the path of the command-line binary, which is also used to start nodes.
 fn program() -> PathBuf {
     aryavarth_testkit::program("aryavarth")
 }

@@ -1,11 +1,11 @@
-//! `aryavarth migrate`, with a single server in the place of the old Redis.
+//! Tests `aryavarth migrate`, with a standalone server standing in for the source Redis.
 
 use aryavarth_testkit::{Connection, Process, Reply, TestCluster};
 
 const OLD: usize = 0;
 const NEW: usize = 1;
 
-/// Two single servers.
+/// Two standalone servers: the source and the target of a migration.
 struct Servers {
     _processes: [Process; 2],
     sites: TestCluster,
@@ -31,7 +31,8 @@ impl Servers {
         format!("redis://{login}{}", self.sites.address(OLD))
     }
 
-    /// Runs `aryavarth migrate …`, and checks its exit code and a part of its output.
+    /// Runs `aryavarth migrate` with the given arguments, and asserts that it exits with `code` and
+    /// that its output contains `part`.
     #[track_caller]
     fn migrate(&self, words: &[&str], code: i32, part: &str) {
         let output = self.sites.command(NEW, &[&["migrate"], words].concat()).output().unwrap();
@@ -81,7 +82,8 @@ fn no_restart_after_a_move_follows_the_old_server() {
     let link = file.with_extension("link");
     std::fs::write(&file, format!("replicaof = \"{}\"\n", sites.address(OLD).replace(':', " ")))
         .unwrap();
-    // The server does not replace a symbolic link.
+    // The server refuses to rewrite a configuration file that is a symbolic link, which makes the
+    // first `migrate finish` fail.
     std::os::unix::fs::symlink(&file, &link).unwrap();
     let start = || sites.start_single(NEW, &["--config", link.to_str().unwrap()]);
     let ask = |server, words: &[&str]| {

@@ -1,4 +1,5 @@
-//! `backup-to`, `aryavarth backups` and `aryavarth restore URL`, with a directory as the storage.
+//! Tests `backup-to`, `aryavarth backups` and `aryavarth restore URL`, using a local directory as
+//! the object storage.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,7 +27,8 @@ impl Bucket {
         [&["--backup-to", self.url, "--backup-lag", "600ms"], others].concat().leak()
     }
 
-    /// A time after all writes so far. Returns once it can be restored.
+    /// Picks a timestamp later than all writes so far, waits until the backup can be restored to
+    /// it, and returns it.
     fn moment(&self) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let moment = Timestamp(now.as_millis() as u64 + 50).to_string();
@@ -37,7 +39,7 @@ impl Bucket {
         moment
     }
 
-    /// The histories, the least recently written first.
+    /// Returns the backup histories in the bucket, least recently written first.
     fn histories(&self) -> Vec<serde_json::Value> {
         let words = ["--json", "backups", self.url, "--list-only"];
         let listed = Command::new(crate::program()).args(words).output().unwrap();
@@ -49,13 +51,13 @@ impl Bucket {
         Some(self.histories().last()?["restorable"].as_array()?.last()?["to"].as_str()?.to_owned())
     }
 
-    /// A path in the folder of the only history.
+    /// Returns the path of `inside` within the directory of the bucket's only backup history.
     fn path(&self, inside: &str) -> std::path::PathBuf {
         let history = self.directory.path().read_dir().unwrap().next();
         history.map_or(self.directory.path().to_owned(), |it| it.unwrap().path()).join(inside)
     }
 
-    /// The exit code and the output.
+    /// Restores the backup into the directory `to`, and returns the command's exit code and output.
     fn restore(&self, to: &Path, options: &[&str]) -> (Option<i32>, String) {
         let mut command = Command::new(crate::program());
         let ended = command
@@ -68,7 +70,8 @@ impl Bucket {
         (ended.status.code(), String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap())
     }
 
-    /// Restores, and calls `check` with a connection to a server of the result.
+    /// Restores the backup, starts a server on the restored store, and calls `check` with a
+    /// connection to it.
     fn inspect(&self, options: &[&str], check: impl FnOnce(&mut Connection)) {
         let site = TestCluster::plan(1, None);
         let (code, said) = self.restore(&site.store(0), options);
@@ -99,8 +102,8 @@ fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
     assert_eq!(spans.as_array().unwrap().len(), 1, "{spans}");
 }
 
-/// Calls `persists` with ever longer times to live, in milliseconds, until it has removed its
-/// deadline in time. Returns the last one.
+/// Calls `persists` with increasing TTLs, in milliseconds, until it manages to remove the TTL
+/// before it expires. Returns the TTL that succeeded.
 fn persist_in_time(mut persists: impl FnMut(u64) -> bool) -> u64 {
     [1500, 6000, 24_000].into_iter().find(|ttl| persists(*ttl)).expect("no deadline is removed")
 }
@@ -115,7 +118,7 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
     let many: String = (0..2000).map(|field| format!(" field-{field} value")).collect();
     let mut longest = 0;
     for (key, others) in [("small", ""), ("large", &many[..])] {
-        // These deadlines have passed when the log is replayed.
+        // These field TTLs will already have expired by the time the restore replays the log.
         let ttl = persist_in_time(|ttl| {
             ask(&mut client, &format!("HSET {key} a 1 b 1 c 1 d 1 e 1 brief 1{others}"));
             expect(&mut client, &[(&format!("HPEXPIRE {key} {ttl} FIELDS 2 d brief"), "[1 1]")]);
@@ -175,14 +178,15 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
         &[("LPOP a:list", "item-0"), ("HINCRBY a:hash f 2", "3"), ("SET b 1", "OK")],
     );
     expect(&mut client, &[("RENAME b a:moved", "OK"), ("XADD stream 2-1 f v", "2-1")]);
-    // The first deadline has passed when the log is replayed.
+    // The key's original TTL will already have expired by the time the restore replays the log.
     let ttl = persist_in_time(|ttl| {
         expect(&mut client, &[(&format!("SET saved 1 PX {ttl}"), "OK")]);
         ask(&mut client, "PERSIST saved") == "1"
     });
     expect(&mut client, &[(&format!("SET brief 1 PX {ttl}"), "OK")]);
-    // After a crash, the server's clock starts up to two seconds ahead. A restored store has the
-    // wall clock. The reply is negative if the key has expired already.
+    // Ask the server for the expiration time, because its clock starts up to two seconds ahead
+    // after a crash, whereas a restored store uses the wall clock. The reply is negative if the key
+    // has already expired.
     let deadline = ask(&mut client, "PEXPIRETIME brief").parse().unwrap_or(0);
     let deadline = SystemTime::UNIX_EPOCH + Duration::from_millis(deadline);
     let position = ask(&mut client, "CHANGES $").split(' ').nth(1).unwrap().to_owned();
@@ -243,7 +247,7 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
     assert!(code == Some(18) && said.contains("has a gap"), "{said}");
     bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
 
-    // The stream has only the key of so long a value.
+    // For a value this large, the change stream records only the key.
     connect(&site, 0).ask(&["SET", "long", &"x".repeat(40 << 20)]).unwrap();
     bucket.moment();
     bucket.inspect(&[], |it| expect(it, &[("STRLEN long", &(40 << 20).to_string())]));
@@ -284,7 +288,7 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
     }
     bucket.inspect(&[], |it| expect(it, &[("MGET a b c d", "[new nil new later]")]));
 
-    // The server returns to a moment of its own backup.
+    // Roll the running server back to an earlier point in its own backup.
     let words = ["restore", bucket.url, "--until", &before, "--replace"];
     let ended = site.command(0, &words).output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
@@ -369,14 +373,15 @@ fn a_shutdown_fails_if_the_last_changes_cannot_be_backed_up() {
     bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
 }
 
-/// Appends to some lists in turn: a missing or repeated change alters their lengths.
+/// Appends to 20 lists in round-robin order, so that a lost or duplicated change shows up in their
+/// lengths.
 fn push(cluster: &TestCluster, writes: usize) {
     let mut client = Client::new(cluster.running());
     (0..writes)
         .for_each(|number| _ = client.ask(&["RPUSH", &format!("list:{}", number % 20), "x"]));
 }
 
-/// A moment, and the lengths of the lists at it.
+/// Returns a restorable timestamp together with the lengths of the lists at that time.
 fn note(cluster: &TestCluster, bucket: &Bucket) -> (String, Vec<String>) {
     let mut client = Client::new(cluster.running());
     let length = |key| loop {
@@ -443,7 +448,7 @@ fn all_shards_are_restored_to_one_moment_across_splits() {
     }
     assert_restored(&bucket, &moments);
 
-    // The restored directory founds a new cluster.
+    // A new cluster can be bootstrapped from the restored directory.
     let new = TestCluster::plan(1, 4);
     assert_eq!(bucket.restore(&new.store(0), &["--until", &moments[1].0]).0, Some(0));
     assert_eq!(note(&new.begun(), &bucket).1, moments[1].1);

@@ -1,4 +1,5 @@
-//! A replicated server looks like one server to its operators, and to clients behind a load balancer.
+//! Tests that a replicated server looks like a single server to operators and to clients behind a
+//! load balancer.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +11,8 @@ use serde_json::Value;
 
 use crate::replicated::{ask, connect, roles};
 
-/// Reads everything that a replicated server shows to operators, and fails on the terms of a sharded cluster.
+/// Reads all operator-facing output of a replicated server, and fails if any of it uses sharding
+/// terminology.
 struct Operator {
     cluster: TestCluster,
     admin_addresses: Vec<String>,
@@ -41,7 +43,8 @@ impl Operator {
         Operator { cluster: cluster.begun(), admin_addresses }
     }
 
-    /// Runs `aryavarth cluster …`, and returns its checked output.
+    /// Runs an `aryavarth cluster` subcommand and returns its output, asserting that it contains no
+    /// sharding terminology.
     #[track_caller]
     fn run(&self, node: usize, line: &str) -> String {
         let (_, said) = self.cluster.operate(node, &Vec::from_iter(line.split(' ')));
@@ -59,14 +62,16 @@ impl Operator {
         body.to_owned()
     }
 
-    /// Returns the checked body of a page of the admin endpoint.
+    /// Fetches a page from the admin endpoint and returns its body, asserting that it contains no
+    /// sharding terminology.
     fn page(&self, node: usize, path: &str) -> String {
         let body = self.fetch(node, path);
         assert_plain(&body);
         body
     }
 
-    /// Checks all reports of a node, until its status contains `expected`.
+    /// Polls a node until its status contains `expected`, checking all of its reports for sharding
+    /// terminology each time.
     #[track_caller]
     fn await_status(&self, node: usize, expected: &str) -> String {
         eventually_some(expected, || {
@@ -75,7 +80,8 @@ impl Operator {
             for path in ["/readyz", "/status", "/api/events"] {
                 self.page(node, path);
             }
-            // The names of the metrics are the same in both modes, but their labels and help texts must be plain.
+            // Metric names are the same in replicated and sharded mode, but their labels and help
+            // texts must not mention shards.
             assert_plain(&self.fetch(node, "/metrics").replace("aryavarth_shard_", ""));
             assert_plain(&ask(&mut connect(&self.cluster, node), "INFO"));
             status.contains(expected).then_some(status)
@@ -155,7 +161,8 @@ fn every_node_reports_master_at_its_forward_port() {
     for (node, port) in ports.iter().enumerate() {
         let mut forwarding = Connection::open(&format!("{host}:{port}")).unwrap();
         let mut ordinary = connect(&cluster, node);
-        // A follower answers the first round itself, and has passed the connections on for the second.
+        // Run two rounds: a follower answers the first itself, and by the second it is proxying the
+        // connections to the leader.
         for _ in 0..2 {
             assert_eq!(claims_master(&mut forwarding), [true; 3]);
             assert_eq!(claims_master(&mut ordinary), [node == leader; 3]);

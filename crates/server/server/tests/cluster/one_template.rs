@@ -1,11 +1,12 @@
-//! All nodes have the same settings, and `aryavarth cluster init` founds one cluster, never two.
+//! Tests that `aryavarth cluster init` bootstraps exactly one cluster when all nodes have identical
+//! settings.
 
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
 
-/// Three nodes with the addresses of all, before any has started.
+/// Plans three nodes whose `join` setting lists all three addresses, without starting them.
 fn template() -> TestCluster {
     let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
@@ -13,7 +14,7 @@ fn template() -> TestCluster {
     cluster
 }
 
-/// Runs `cluster init` until it does not ask for a retry: a node may be slow to answer.
+/// Runs `cluster init`, retrying for as long as it fails because a node was too slow to confirm.
 fn init(cluster: &TestCluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
     eventually_some("all nodes confirm", || {
         let (code, said) = cluster.operate(node, &[&["init"], options].concat());
@@ -25,7 +26,7 @@ fn assert_refused((code, said): (Option<i32>, String), why: &str) {
     assert!(code != Some(0) && said.contains(why), "{why}: {code:?} {said}");
 }
 
-/// How many clusters the nodes have founded, by their logs.
+/// Returns the number of clusters that the nodes have bootstrapped, according to their logs.
 fn founded(cluster: &TestCluster) -> usize {
     (0..3).map(|node| cluster.count_in_log(node, "cluster bootstrapped cluster=")).sum()
 }
@@ -39,18 +40,19 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
     let reply = Connection::open(cluster.address(0)).unwrap().ask(&["GET", "k"]).unwrap();
     assert!(matches!(&reply, Reply::Error(it) if it.contains("cluster init")), "{reply:?}");
     assert_refused(cluster.operate(0, &["status"]), "aryavarth cluster init");
-    // The node that does not run might have a cluster.
+    // `init` is rejected, because the node that is down might already belong to a cluster.
     assert_refused(cluster.operate(0, &["init"]), "must confirm");
     cluster.run(2);
     let (code, said) = init(&cluster, 1, &["--shards", "2"]);
     assert!(code == Some(0) && said.contains("3 nodes"), "{said}");
     cluster.await_healthy();
-    // Two shards and the meta group.
+    // The status lists three Raft groups: two shards and the meta group.
     assert_eq!(cluster.status(0).unwrap()["shards"].as_array().unwrap().len(), 3);
     for node in 0..3 {
         assert_refused(init(&cluster, node, &[]), "belongs to a cluster already");
     }
-    // The founder loses its disk while the others are down, and then while they run.
+    // The node that bootstrapped the cluster loses its disk. A second `init` must be rejected, both
+    // while the other nodes are down and while they run.
     (0..3).for_each(|node| cluster.kill(node));
     std::fs::remove_dir_all(cluster.store(1)).unwrap();
     cluster.run(1);
@@ -63,7 +65,8 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
     });
     cluster.run(1);
     assert_refused(init(&cluster, 1, &[]), "belongs to a cluster already");
-    // It becomes a new node with the same settings.
+    // Once its old identity is removed, the wiped node joins as a new member with unchanged
+    // settings.
     let (code, said) = cluster.operate(0, &["remove", "1", "--lost"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
@@ -76,7 +79,7 @@ fn inits_at_once_on_all_nodes_found_one_cluster() {
     (0..3).for_each(|node| cluster.run(node));
     let cluster = &cluster;
     let together = &Barrier::new(6);
-    // All are refused if a node is slow to answer.
+    // Retry, because every `CLUSTER INIT` is rejected if a node is slow to respond.
     eventually("a cluster is founded", || {
         std::thread::scope(|scope| {
             for node in [0, 1, 2, 0, 1, 2] {

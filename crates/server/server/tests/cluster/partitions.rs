@@ -1,5 +1,6 @@
-//! Nodes on machines of their own, cut off from one another under load. Clients reach all of them all the
-//! time, and some ask one node only: an old leader that answers what is old is found out.
+//! Tests network partitions under load, with each node on its own virtual host. Clients can reach
+//! all nodes during a partition, and some talk to only one node, so a deposed leader that serves
+//! stale reads is detected.
 
 use std::time::Duration;
 
@@ -8,14 +9,15 @@ use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
 use crate::load::Load;
 
-/// In how much time all shards serve again. A leader that is lost is replaced within two seconds where the
-/// machine has nothing else to do; here several clusters and their clients share it.
+/// Time limit for all shards to become available again. Failover takes at most two seconds on an
+/// idle machine, but here several clusters and their clients share the machine.
 const BOUND: Duration = Duration::from_secs(15);
 
-/// How long a leader may answer reads without messages from the others, and some more.
+/// How long a leader may serve reads without hearing from its followers, plus a safety margin.
 const LEASE: Duration = Duration::from_millis(1500);
 
-/// A node answers nothing any more: neither what it leads, nor, to those who want it fresh, what it has.
+/// Asserts that a partitioned node rejects all up-to-date reads, whether it was the leader or a
+/// follower for the key.
 fn assert_silent(cluster: &TestCluster, node: usize) {
     let connections = (0..8).map(|number| {
         let mut connection = Connection::open(cluster.address(node)).unwrap();
@@ -47,7 +49,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
     cluster.network().join(&pairs);
     cluster.await_healthy();
     load.await_all_written(BOUND);
-    // Its cable is pulled, so that clients do not reach it either.
+    // Disconnect the leader from the network entirely, so that clients cannot reach it either.
     let chief = cluster.chief();
     cluster.network().unplug(chief);
     load.await_all_written(BOUND);
@@ -62,14 +64,14 @@ fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
     let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
-    // The others receive nothing from it, and it receives their messages.
+    // Drop the leader's outgoing messages, while it still receives those of the other nodes.
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut(chief, *other));
     load.await_all_written(BOUND);
     others.iter().for_each(|other| cluster.network().repair(chief, *other));
     cluster.await_healthy();
-    // It receives nothing, and the others receive its messages.
+    // Drop the leader's incoming messages, while the other nodes still receive the ones it sends.
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut(*other, chief));
@@ -93,15 +95,16 @@ fn a_node_leads_if_a_majority_receives_its_messages() {
     });
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
-    // A bridge: two halves that do not hear one another, and one node that hears both.
+    // Create a bridge partition: two halves cannot reach each other, but one node can reach both.
     let bridge = [(0, 3), (0, 4), (1, 3), (1, 4)];
     cluster.network().part(&bridge);
     load.await_all_written(BOUND);
     cluster.network().join(&bridge);
     cluster.await_healthy();
     load.await_all_written(BOUND);
-    // The leader hears one node, which hears two more; they are a majority, and have to come to lead though
-    // that one still receives messages of the old leader. The fifth receives none.
+    // The leader can reach only one node, which in turn can reach two more. Those three form a
+    // majority and must elect a new leader, even though one of them still hears from the old
+    // leader. The fifth node is isolated.
     let leader = cluster.chief();
     let others: Vec<usize> = (0..5).filter(|other| *other != leader).collect();
     let [alone, between, one, other] = others[..] else { panic!("{others:?}") };

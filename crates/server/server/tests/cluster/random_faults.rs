@@ -1,7 +1,9 @@
-//! Faults drawn by lot, one after the other and two at a time, on three nodes and on five, until the time is up.
+//! Injects random faults, one or two at a time, into clusters of three and five nodes until a time
+//! limit is reached.
 //!
-//! `ARYAVARTH_FAULTS=minutes[,seed]` says for how long, and with which seed; without a seed it is drawn, and
-//! acknowledged. The seed says which faults come in which order; it does not say what the processes make of them.
+//! `ARYAVARTH_FAULTS=minutes[,seed]` sets the duration and the seed. If the seed is omitted, a
+//! random one is chosen and printed. The seed determines the sequence of faults, but not how the
+//! processes react to them.
 //!
 //! ```console
 //! $ ARYAVARTH_FAULTS=30 cargo test --workspace --test cluster -- faults_at_random --ignored --nocapture
@@ -18,15 +20,16 @@ use crate::load::Load;
 use crate::report;
 use crate::small_disk::SmallDisk;
 
-/// The duration without the variable.
+/// How long the test runs if `ARYAVARTH_FAULTS` is not set.
 const SHORT: Duration = Duration::from_secs(12);
-/// In how much time all shards serve when nothing is wrong any more.
+/// Time limit for all shards to become available after the faults have been removed.
 const BOUND: Duration = Duration::from_secs(40);
-/// Rounds on one cluster: its history is judged at once, and kept in memory until then.
+/// Number of fault rounds per cluster. A cluster's history is kept in memory and checked as a whole
+/// after the last round.
 const ROUNDS: u32 = 12;
 
-/// One or two faults, each with its node. The fault of a node comes first, so that the node is
-/// stopped while the others still reach it.
+/// Picks one or two random faults, each paired with its target node. A node fault precedes a
+/// network fault, so that the node is stopped while the others can still reach it.
 fn faults(random: &mut Rng, nodes: usize) -> Vec<(Fault, usize)> {
     let of_node = (OF_NODES[random.usize(..OF_NODES.len())], random.usize(..nodes));
     let of_lines = (OF_LINES[random.usize(..OF_LINES.len())], random.usize(..nodes));
@@ -37,29 +40,30 @@ fn faults(random: &mut Rng, nodes: usize) -> Vec<(Fault, usize)> {
     }
 }
 
-/// What goes wrong.
+/// A fault that can be injected into a node, its disk or the network.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Kill,
     Pause,
     Restart,
     KillAll,
-    /// Cut off from all others.
+    /// The node is partitioned from all other nodes.
     Alone,
-    /// The others receive nothing from it.
+    /// The node's outgoing messages to the other nodes are lost.
     Mute,
-    /// Hears no other.
+    /// The node receives no messages from the other nodes.
     Deaf,
-    /// Out of reach, for clients too.
+    /// The node is unreachable for clients as well as for other nodes.
     Unplugged,
-    /// Two do not hear one another, and the others hear both.
+    /// Two nodes cannot reach each other, but all other nodes can reach both.
     Pair,
     Weather(Weather),
     FullDisk,
     SlowDisk,
 }
 
-/// Of a node or its disk, and of the lines between nodes: one of each may be there at a time.
+/// Faults that affect a node or its disk. At most one of these and one network fault are active at
+/// a time.
 const OF_NODES: [Fault; 6] =
     [Fault::Kill, Fault::Pause, Fault::Restart, Fault::KillAll, Fault::FullDisk, Fault::SlowDisk];
 const OF_LINES: [Fault; 11] = [
@@ -76,7 +80,7 @@ const OF_LINES: [Fault; 11] = [
     Fault::Weather(Weather::Noisy(200)),
 ];
 
-/// A cluster that things happen to.
+/// The cluster under test, together with the state needed to inject faults into it.
 struct Victim {
     cluster: TestCluster,
     /// The disk of the last node, which can be filled.
@@ -97,7 +101,8 @@ impl Victim {
         (0..self.nodes).filter(move |other| *other != node)
     }
 
-    /// Between a node and the others lines are so, on which it asks, or on which it is asked.
+    /// Sets the network conditions between `node` and all other nodes. `asks` applies to its
+    /// outgoing connections and `is_asked` to its incoming ones.
     fn set(&self, node: usize, asks: Option<Weather>, is_asked: Option<Weather>) {
         let lines = self.cluster.network().lines.as_ref().unwrap();
         for other in self.others(node) {
@@ -146,7 +151,7 @@ impl Victim {
     }
 }
 
-/// For how long, and from which seed.
+/// Returns the test duration and random seed from `ARYAVARTH_FAULTS`, or their defaults.
 fn wanted() -> (Duration, u64) {
     let drawn = u64::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos());
     let Ok(wanted) = std::env::var("ARYAVARTH_FAULTS") else { return (SHORT, drawn) };

@@ -1,4 +1,5 @@
-//! While a restore replaces all data, each reader sees the old data, then the new data, and no error.
+//! Tests that while a restore replaces all data, each reader sees first the old data and then the
+//! new data, and never an error.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -17,7 +18,7 @@ fn data(generation: usize) -> String {
         let pairs = (0..KEYS_PER_COMMAND).map(|key| (format!("{{{tag}}}{key}"), generation));
         commands.mset(&Vec::from_iter(pairs));
     }
-    // Each generation has a key of its own, and a different number of keys.
+    // Make the generations distinguishable: each has one unique key and a different key count.
     commands.set(format!("{{0}}only{generation}"), generation);
     (0..generation).for_each(|key| _ = commands.set(format!("more{key}"), 1));
     commands.rpush("large", vec![generation; ELEMENTS]);
@@ -30,7 +31,7 @@ fn replace(loader: &mut Connection, generation: usize) {
     expect(loader, &[("REPLACEDATA COMMIT", "OK")]);
 }
 
-/// A request, and its reply in generations 1 and 2.
+/// A read request and its expected replies for generations 1 and 2 of the data.
 type Read = (String, [String; 2]);
 
 fn reads_of_named_keys() -> Vec<Read> {
@@ -55,10 +56,11 @@ fn reads_of_all_keys() -> Vec<Read> {
     ]
 }
 
-/// Replaces generation 1 by generation 2, while each reader repeats its requests.
+/// Replaces generation 1 of the data with generation 2 while each reader repeats its requests.
 ///
-/// If `shares_order`, no reader may see the old data after any reader has seen the new data. Returns how often a
-/// reader has completed all its requests between the commit and the end of the replacement.
+/// If `shares_order` is set, no reader may see the old data after any reader has seen the new data.
+/// Returns the number of full rounds of requests that readers completed between the commit and the
+/// end of the replacement.
 fn check(
     mut loader: Connection,
     readers: Vec<(Connection, Vec<Read>)>,
@@ -105,7 +107,8 @@ fn check(
     rounds_after_commit.into_inner()
 }
 
-/// Loads generation 1, and waits until these nodes know that this has ended.
+/// Loads generation 1 of the data and waits until all nodes accept writes again. Returns the
+/// connection used for loading.
 fn prepare(cluster: &TestCluster) -> Connection {
     let mut loader = connect(cluster, 0);
     replace(&mut loader, 1);

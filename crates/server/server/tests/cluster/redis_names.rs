@@ -1,11 +1,12 @@
-//! A cluster that is started and created with the programs and options of Redis.
+//! Tests starting and creating a cluster with the program names and options of Redis
+//! (`redis-server` and `redis-cli`).
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use aryavarth_testkit::{Connection, Log, Process, Timeouts, free_port, is_port_free};
 
-/// No other test uses this address.
+/// A loopback address that no other test uses.
 const HOST: &str = "127.0.70.1";
 
 fn redis_cli(words: &[&str]) -> (bool, String) {

@@ -1,4 +1,5 @@
-//! A cluster that loses a node while its data is replaced has all old data or all new data.
+//! Tests that replacing all data is atomic: a cluster that loses a node partway through ends up
+//! with either all the old data or all the new data.
 
 use std::process::Stdio;
 
@@ -9,7 +10,7 @@ use crate::replicated::{self, connect, expect, roles, shown};
 
 const KEYS: usize = 40;
 
-/// The reply of the node that has the key.
+/// Sends a command to the node that serves its key, and returns the reply as text.
 fn reply(cluster: &TestCluster, words: &[&str]) -> String {
     match Client::new(cluster.running()).ask(words) {
         Outcome::Answered(reply) => shown(&reply),
@@ -17,7 +18,8 @@ fn reply(cluster: &TestCluster, words: &[&str]) -> String {
     }
 }
 
-/// Begins a replacement at a node, and loads a generation of the data.
+/// Begins a data replacement through `node` and stages one generation of test data, without
+/// committing it.
 fn stage(cluster: &TestCluster, node: usize, generation: usize) -> Connection {
     let mut commands = redis::pipe();
     for key in 0..KEYS {
@@ -34,7 +36,8 @@ fn stage(cluster: &TestCluster, node: usize, generation: usize) -> Connection {
     loader
 }
 
-/// Waits until clients can write. The cluster must then have this generation, and no key of its neighbours.
+/// Waits until the cluster accepts writes, then asserts that it contains this generation of the
+/// data and no key from the previous or next one.
 #[track_caller]
 fn assert_has(cluster: &TestCluster, generation: usize) {
     for key in 0..KEYS {
@@ -65,7 +68,8 @@ fn phases_logged(cluster: &TestCluster, phase: &str) -> usize {
     (0..3).map(|node| cluster.count_in_log(node, &format!("phase=\"{phase}\""))).sum()
 }
 
-/// Kills the node that loads the new data: before the commit, and then in each of `phases`.
+/// Checks that the cluster survives a crash of the node that loads the new data, first before the
+/// commit and then during each of `phases`.
 fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, phases: &[&str]) {
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     assert_has(&cluster, 1);

@@ -1,4 +1,5 @@
-//! A replica follows the replicated server by `PSYNC`. A single server takes the place of the Redis.
+//! Tests an external replica that follows a replicated server using `PSYNC`. A standalone server
+//! stands in for the Redis replica.
 
 use aryavarth_testkit::{Connection, Process, TestCluster, Timeouts, eventually};
 
@@ -42,7 +43,7 @@ fn a_replica_of_any_node_gets_every_kind_of_change() {
     replica.await_reply("HLEN large", "2000");
     let mut reader = replica.connect();
 
-    // Two nodes and the replica.
+    // `WAIT` counts the two followers and the external replica.
     expect(&mut client, &[("RENAME large renamed", "OK"), ("INCR old", "2"), ("WAIT 3 0", "3")]);
     expect(&mut reader, &[("GET old", "2"), ("HLEN renamed", "2000"), ("EXISTS large", "0")]);
     assert!(ask(&mut client, "INFO replication").contains("connected_slaves:3"));
@@ -65,7 +66,8 @@ fn a_replica_of_any_node_gets_every_kind_of_change() {
     expect(&mut client, &[("CONFIG SET min-replicas-to-write 2", "OK"), ("SET a 1", "OK")]);
 }
 
-/// The node that leads again must not continue its old stream: that lacks the writes of the other leader.
+/// A node that regains leadership must not resume its old replication stream, which lacks the
+/// writes accepted by the intervening leader.
 #[test]
 fn a_replica_gets_the_writes_of_every_leader() {
     let cluster = start();

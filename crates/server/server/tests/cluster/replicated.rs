@@ -1,4 +1,4 @@
-//! The replicated server: each of its nodes behaves as one Redis.
+//! Tests the replicated server, in which every node behaves like the same standalone Redis.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ pub fn start_with(timeouts: Timeouts) -> TestCluster {
     TestCluster::plan(3, None).timeouts(timeouts).with(REPLICATED).begun()
 }
 
-/// No script ends because it has run too long.
+/// Starts a replicated server whose script time limit is so high that no script reaches it.
 pub fn start_for_endless_scripts() -> TestCluster {
     TestCluster::plan(3, None).with(&["--replicated", "--busy-reply-threshold", "3600000"]).begun()
 }
@@ -27,7 +27,7 @@ pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
     Connection::open(cluster.address(node)).unwrap()
 }
 
-/// A reply in one line.
+/// Formats a reply as a single line of text.
 pub fn shown(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Error(text) => text.clone(),
@@ -41,7 +41,7 @@ pub fn shown(reply: &Reply) -> String {
     }
 }
 
-/// Sends a command whose words are separated by spaces.
+/// Sends a command given as space-separated arguments, and returns the reply as text.
 pub fn ask(connection: &mut Connection, line: &str) -> String {
     shown(&connection.ask(&line.split(' ').collect::<Vec<_>>()).unwrap())
 }
@@ -53,7 +53,7 @@ pub fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
     }
 }
 
-/// The node whose `ROLE` is master, and the two others.
+/// Waits for a leader, and returns its node index followed by those of the two followers.
 pub fn roles(cluster: &TestCluster) -> [usize; 3] {
     let leads = |node: &usize| ask(&mut connect(cluster, *node), "ROLE").starts_with("[master");
     let mut leader = None;
@@ -188,14 +188,14 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     stalled.reply().unwrap();
     assert!((0..10).all(|_| shown(&stalled.reply().unwrap()) == long));
 
-    // A client that closes its side gets all replies.
+    // A client that half-closes its connection still receives all replies.
     let mut raw = TcpStream::connect(cluster.address(follower)).unwrap();
     raw.write_all(b"INCR n\r\nINCR n\r\n").and_then(|()| raw.shutdown(Shutdown::Write)).unwrap();
     let mut replies = String::new();
     raw.read_to_string(&mut replies).unwrap();
     assert_eq!(replies, ":1\r\n:2\r\n");
 
-    // A client that has left gets no element.
+    // A blocked client that disconnects must stop waiting, so that no element is popped for it.
     passed.send(&["BLPOP", "jobs", "0"]).unwrap();
     let mut are_blocked =
         |count| ask(&mut direct, "INFO clients").contains(&format!("blocked_clients:{count}"));
@@ -231,7 +231,8 @@ fn after_shutdown_has_returned_another_node_leads() {
     let cluster = start();
     let [leader, follower, _] = roles(&cluster);
     let mut stopping = connect(&cluster, leader);
-    // With a link to the old leader, a follower would pass the next client on at once.
+    // Establish the follower's link to the old leader, over which it would immediately proxy the
+    // next client.
     expect(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
     let mut next = connect(&cluster, follower);
     cluster.allow_exit(leader);
@@ -276,7 +277,8 @@ fn a_follower_reads_its_own_copy_until_the_client_writes() {
     expect(&mut direct, &[("CONFIG GET timeout", "[timeout 77]")]);
 }
 
-/// Continues a scan until its end, or for some calls. Returns the next cursor.
+/// Continues a `SCAN` for at most `calls` calls, adding the results to `keys`. Returns the next
+/// cursor.
 fn scan(
     at: &mut Connection,
     mut cursor: String,
@@ -307,7 +309,7 @@ fn a_scan_returns_every_key_though_other_nodes_continue_it() {
     for node in [follower, leader, next, follower, leader] {
         cursor = scan(&mut connect(&cluster, node), cursor, 1, &mut keys);
     }
-    // Reserved keys count for `COUNT`, and are not shown.
+    // The bound is loose because reserved keys count toward `COUNT` but are not returned.
     assert!(keys.len() > 200, "the scan began again: {} keys", keys.len());
 
     let mut reader = connect(&cluster, follower);
@@ -328,7 +330,7 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
     let id = ask(&mut passed, "CLIENT ID");
     assert!(greeting.contains(&format!(" id {id} ")), "{greeting}, then {id}");
 
-    // Only the follower has these passwords.
+    // Configure passwords that only the follower knows.
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "user default on >secret ~* +@all\nuser reader on >pw ~* +get").unwrap();
     cluster.kill(follower);
@@ -337,7 +339,7 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
     for login in ["AUTH unknown wrong", "AUTH default wrong", "AUTH reader pw"] {
         let mut client = connect(&cluster, follower);
         ask(&mut client, login);
-        // The connection may be closed already.
+        // Ignore errors, because the server may already have closed the connection.
         let _ = client.ask(&["GET", "a"]).and_then(|_| client.ask(&["SET", "a", "1"]));
         expect(&mut connect(&cluster, leader), &[("GET a", "nil")]);
     }
@@ -400,7 +402,8 @@ fn a_script_is_killed_through_the_follower_at_which_it_began() {
     let cluster = start_for_endless_scripts();
     let [_, follower, _] = roles(&cluster);
     let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
-    // The first one runs on the follower, the second one on the leader.
+    // The plain script runs on the follower, whereas the one inside a transaction runs on the
+    // leader.
     for requests in [vec![endless.clone()], vec![vec!["MULTI"], endless, vec!["EXEC"]]] {
         let mut client = connect(&cluster, follower);
         expect(&mut client, &[("READONLY", "OK")]);
@@ -420,7 +423,7 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     let directory = cluster.store(2);
     assert_eq!(cluster.stop(2), Some(0));
     assert!(directory.join("dump.rdb").exists());
-    // The directory of a node that was killed just after it had moved its store aside.
+    // Recreate the directory state of a node that was killed just after it moved its store aside.
     let identity_file = directory.join("cluster.toml");
     let text = std::fs::read_to_string(&identity_file).unwrap();
     let text = text.replace("\"member\"", "\"replacing\"");

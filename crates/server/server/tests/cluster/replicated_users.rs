@@ -1,4 +1,5 @@
-//! A replicated server has one set of users and settings, which plain `ACL` and `CONFIG SET` change.
+//! Tests that all nodes of a replicated server share one set of users and settings, managed with
+//! the ordinary `ACL` and `CONFIG SET` commands.
 
 use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 
@@ -8,7 +9,8 @@ use crate::replicated::{ask, connect, expect, roles};
 /// The SHA-256 digest of the password `hunter2`.
 const DIGEST: &str = "f52fbd32b2b3b86ff88ef6c490628285f482af15ddcb29541f94bcf526a3f6c7";
 
-/// A connection that the node serves itself.
+/// Opens an authenticated connection that `node` serves locally instead of proxying it to the
+/// leader.
 pub fn pinned(cluster: &TestCluster, node: usize, login: &str) -> Connection {
     let mut connection = connect(cluster, node);
     expect(&mut connection, &[(&format!("AUTH {login}"), "OK"), ("READONLY", "OK")]);
@@ -65,7 +67,8 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
     };
     eventually("no node leads", || leads(follower) || leads(other));
     expect(&mut connect(&cluster, follower), &[("AUTH bob old", REFUSED)]);
-    // Its file still has the old users.
+    // The restarted node applies the shared users, even though its ACL file still lists the old
+    // ones.
     expect(&mut first_connection(&mut cluster, leader), &in_force);
     cluster.await_log(leader, r#"users="bob default""#, 1);
     assert_eq!(cluster.count_in_log(leader, r#"users="bob default""#), 1);
@@ -94,7 +97,8 @@ fn settings_change_together_and_in_transactions_but_those_of_a_machine_stay_ther
 
     change_in_transactions(&cluster, follower);
 
-    // The file gets what is in force, and the node starts with it.
+    // `CONFIG REWRITE` saves the effective configuration, and the node can restart from the
+    // rewritten file.
     let mut operator = pinned(&cluster, follower, "default any");
     expect(&mut operator, &[("CONFIG SET requirepass first", "OK"), ("CONFIG REWRITE", "OK")]);
     expect(&mut pinned(&cluster, leader, "first"), &[("CONFIG SET requirepass hunter2", "OK")]);

@@ -1,4 +1,5 @@
-//! A revocation ends the connections of its user on each node of a replicated server.
+//! Tests that revoking a user's access closes that user's connections on every node of a replicated
+//! server.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -12,7 +13,8 @@ use crate::replicated::{ask, connect, expect, roles};
 use crate::replicated_users::pinned;
 
 const CREATE: &str = "ACL SETUSER bob reset on >pw ~* &* +@all";
-/// Requests that keep a connection open, and the last reply before it waits.
+/// Ways to keep a connection open. Each entry has the requests to send and the last reply that
+/// arrives before the connection goes idle or blocks.
 const USES: [(&str, &str); 8] = [
     ("PING", "PONG"),
     ("READONLY\r\nGET a", "$-1"),
@@ -24,7 +26,8 @@ const USES: [(&str, &str); 8] = [
     ("PSYNC ? -1", "FULLRESYNC"),
 ];
 
-/// Sends text, and reads until `awaited` has arrived.
+/// Connects to `address`, sends `text`, and reads until the response contains `awaited`. Returns
+/// the stream and the response.
 fn open(address: &str, text: &str, awaited: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -46,7 +49,7 @@ fn await_end(mut stream: TcpStream, what: &str) {
     });
 }
 
-/// The answer of the console to a request for `/api/session`.
+/// Sends an HTTP request to the web console's `/api/session` endpoint and returns the response.
 fn console(address: &str, method: &str, headers: &str, body: &str) -> String {
     let request = format!(
         "{method} /api/session HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
@@ -88,7 +91,8 @@ fn a_revocation_ends_each_kind_of_connection_on_each_node() {
         assert_eq!(console(&admins[follower], "GET", &token, "").split(' ').nth(1), Some(status));
     }
 
-    // A new password spares its author, and the clients of the leader.
+    // A password change does not disconnect the client that made it, or clients that are served by
+    // the leader.
     assert_eq!(change(&cluster, leader, CREATE), "OK");
     let [mut author, mut reader, mut passed] = [0; 3].map(|_| pinned(&cluster, follower, "bob pw"));
     expect(&mut passed, &[("DEL a", "0")]);
@@ -116,12 +120,12 @@ fn a_revocation_passes_the_long_work_of_its_user_and_ends_it() {
     change(&cluster, leader, &format!("SADD set {}", items.join(" ")));
     assert_eq!(change(&cluster, leader, CREATE), "OK");
 
-    // A follower, too, reads a large collection on another thread.
+    // Like the leader, a follower reads a large collection on a background thread.
     let mut reader = pinned(&cluster, follower, "bob pw");
     eventually("the follower has the set", || ask(&mut reader, "SCARD set") == "11000");
     assert_eq!(ask(&mut reader, "SMEMBERS set").split(' ').count(), items.len());
 
-    // Each read would take many seconds.
+    // Each of these regular expression queries would run for many seconds if it were not cancelled.
     let read = "AUTH bob pw\r\nREADONLY\r\nJSON.GET doc \"$[?(@ =~ 'a[ab]{9000}c')]\"\r\n";
     let at = |node| open(cluster.address(node), read, "+OK\r\n+OK\r\n").0;
     let streams: Vec<TcpStream> = [leader; 30].into_iter().chain([follower; 4]).map(at).collect();
@@ -130,7 +134,7 @@ fn a_revocation_passes_the_long_work_of_its_user_and_ends_it() {
         let mut first = [0];
         assert!(stream.read(&mut first).is_err() || first != *b"$", "a read has its result");
     }
-    // The threads of the user are free again.
+    // The revocation freed the user's background threads, so a new long read can run.
     assert_eq!(change(&cluster, leader, CREATE), "OK");
     let mut reader = pinned(&cluster, leader, "bob pw");
     eventually("the set is read", || ask(&mut reader, "SMEMBERS set").starts_with('['));
@@ -150,13 +154,14 @@ fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
     cluster.network().part(&pairs);
     let begun = Instant::now();
     assert_eq!(change(&cluster, leader, "ACL SETUSER bob resetpass >new"), "OK");
-    // Two seconds for the silent node, and the commit.
+    // The change may wait two seconds for the unreachable node, in addition to the time needed to
+    // commit.
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
     let mut stale = pinned(&cluster, follower, "bob pw");
     assert!(ask(&mut stale, "ACL SETUSER eve on nopass +@all").starts_with("TRYAGAIN"));
     expect(&mut stale, &[("CONFIG SET admin-hosts a.test", "OK")]);
-    // This one still waits when the node returns.
+    // This request is still waiting when the partition heals, and must not take effect.
     stale.send(&["ACL", "SETUSER", "eve"]).unwrap();
     cluster.network().join(&pairs);
     eventually("the old login stays", || stale.ask(&["PING"]).is_err());

@@ -1,4 +1,5 @@
-//! Nodes whose disks are put back to an older state, as from an image: they have forgotten what they acknowledged.
+//! Tests nodes whose disks are rolled back to an older image, so that they have lost writes they
+//! had acknowledged.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,16 +8,17 @@ use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
 use crate::load::Load;
 
-/// The exit code of a node that may not run.
+/// The exit code of a node that is not allowed to run.
 const REFUSED: Option<i32> = Some(14);
-/// What a node says that finds out.
+/// Part of the message that a node prints when it detects that its disk was rolled back.
 const FOUND: &str = "was rolled back: its log ends at";
 
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 
-/// Takes an image of a node's disk, has the cluster go on with the node, and puts the image back.
+/// Takes an image of a node's disk, lets the node acknowledge more writes, then kills it and
+/// restores the image.
 fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
     let store = cluster.store(node);
     let image = cluster.store(node).with_extension("image");
@@ -26,7 +28,8 @@ fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
     cluster.run(node);
     cluster.await_healthy();
     load.await_more(1000);
-    // Others hear of it twice in each `cluster-timeout`.
+    // Wait for the other nodes to learn this node's log position, which it reports twice per
+    // `cluster-timeout`.
     std::thread::sleep(std::time::Duration::from_secs(Timeouts::Short as u64));
     cluster.kill(node);
     std::fs::remove_dir_all(&store).unwrap();
@@ -51,7 +54,8 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
     load.judge(&cluster);
 }
 
-/// The other two nodes go on without writes that only this one has.
+/// After a disk rollback, two nodes form a quorum that lacks writes held only by the third. That
+/// node must refuse to run, but its data must stay readable.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
@@ -95,8 +99,8 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
         .args(["get", "second:7"])
         .env_remove("ARYAVARTH_ADDR");
     assert_eq!(export.output().unwrap().stdout, b"second\n");
-    // Node 0 may have reported how far the log of node 1 had come. Then node 1 ends, and its next start
-    // goes on, as no other node knows.
+    // Node 0 may have reported how far the log of node 1 had advanced before the rollback. Node 1
+    // then exits, but its next startup succeeds because no other node knows that position.
     eventually("the others go on", || {
         if cluster.has_ended(1) {
             assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.log(1));

@@ -1,5 +1,5 @@
-//! What clients are answered while nodes stop and start: only errors after which client libraries
-//! send a request again by themselves.
+//! Tests that during a rolling restart, clients receive only errors that client libraries retry
+//! automatically.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
-/// The codes that redis-py, go-redis and ioredis handle without their callers.
+/// Error codes that redis-py, go-redis and ioredis handle internally, without reporting them to the
+/// application.
 const HANDLED: [&str; 5] = ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING"];
 
 fn is_handled(error: &str) -> bool {
@@ -49,7 +50,7 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
             let mut refused = 0;
             let mut errors = Vec::new();
             while !stop.load(Ordering::SeqCst) {
-                // A client library connects again.
+                // Reconnect after a failure, as a client library would.
                 let Ok(mut connection) = Connection::open(&address) else { continue };
                 for words in [&["DBSIZE"][..], &["SCAN", "0"], &["GET", "key"]].iter().cycle() {
                     match connection.ask(words) {
@@ -60,7 +61,8 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
                         }
                         Ok(Reply::Error(error)) if error.starts_with("TRYAGAIN") => {
                             refused += 1;
-                            // As a client library does. Otherwise a faster server refuses more.
+                            // Back off as a client library would. Otherwise a faster server would
+                            // produce more rejections.
                             std::thread::sleep(Duration::from_millis(10));
                         }
                         Ok(_) if stop.load(Ordering::SeqCst) => break,
@@ -81,7 +83,7 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
     for client in clients {
         let (refused, errors) = client.join().unwrap();
         assert!(errors.is_empty(), "{errors:?}");
-        // A client tries some ten times before it reports the error.
+        // Client libraries retry about ten times before they report the error.
         assert!(refused < 10, "{refused} requests refused");
     }
 }

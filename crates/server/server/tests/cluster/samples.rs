@@ -1,4 +1,5 @@
-//! Samples of all that a release stores. Each later build must read them.
+//! Backward compatibility tests. Each release records samples of everything it stores on disk, and
+//! every later build must be able to read them.
 //!
 //! ```text
 //!  tests/samples/RELEASE/contents.txt         commands, and what the release has replied
@@ -8,8 +9,8 @@
 //!                        backups.tar.gz       a logical backup, a continuous one, and an export
 //! ```
 //!
-//! All samples of a release have the same data. They never change: `make.rs` adds those of a new
-//! release.
+//! All samples of a release contain the same data. Existing samples are never modified; `make.rs`
+//! generates the samples for a new release.
 
 mod make;
 
@@ -26,7 +27,8 @@ use crate::all_types::{ask, without_deadlines};
 use crate::replicated;
 
 const NODES: usize = 3;
-/// Of a longer reply, `contents.txt` has the beginning and a hash.
+/// Maximum number of characters of a reply recorded in `contents.txt`. A longer reply is truncated
+/// and followed by its hash.
 const SHOWN_CHARACTERS: usize = 100;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -55,7 +57,8 @@ impl Shape {
         }
     }
 
-    /// A sharded cluster has only the database 0.
+    /// Returns whether this kind of deployment can run `command`. The sharded sample uses only
+    /// database 0, so it skips `SELECT`.
     fn accepts(self, command: &str) -> bool {
         self != Shape::Sharded || !command.contains("SELECT")
     }
@@ -70,7 +73,7 @@ fn releases() -> impl Iterator<Item = PathBuf> {
     fs::read_dir(samples()).unwrap().map(|entry| entry.unwrap().path())
 }
 
-/// A path beside the directories of the nodes.
+/// Returns the path of `name` in the directory that contains the nodes' data directories.
 fn beside(site: &TestCluster, name: &str) -> String {
     site.store(0).with_file_name(name).display().to_string()
 }
@@ -81,7 +84,7 @@ fn succeed(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs the command line on the directory of the first node.
+/// Runs a CLI command directly on the data directory of the first node.
 fn on_store(site: &TestCluster, words: &[&str]) {
     succeed(Command::new(crate::program()).arg("--dir").arg(site.store(0)).args(words));
 }
@@ -90,7 +93,7 @@ fn unpack(sample: &Path, site: &TestCluster) {
     succeed(Command::new("tar").arg("-xzf").arg(sample).args(["-C", &beside(site, ".")]));
 }
 
-/// The line of `contents.txt` for a command.
+/// Runs a read command and formats it, together with its reply, as a line of `contents.txt`.
 fn answer(client: &mut Client, read: &str) -> String {
     let reply = without_deadlines(&ask(client, read));
     let beginning: String = reply.chars().take(SHOWN_CHARACTERS).collect();
@@ -120,7 +123,7 @@ fn the_directory_of_a_server_is_opened() {
     for release in releases() {
         let site = Shape::Single.plan();
         unpack(&release.join(Shape::Single.sample()), &site);
-        // Also after a compaction has rewritten it.
+        // Check the store twice, the second time after compaction has rewritten it.
         for _ in 0..2 {
             let server = site.start_single(0, &["--aclfile", &beside(&site, "users.acl")]);
             check_contents(&release, &site, Shape::Single);
@@ -131,7 +134,8 @@ fn the_directory_of_a_server_is_opened() {
     }
 }
 
-/// A store ignores a checkpoint that it cannot read, so the contents alone do not show this.
+/// A store silently ignores a checkpoint that it cannot read, so correct contents alone do not
+/// prove that the checkpoint was used.
 #[test]
 fn the_library_reads_the_checkpoint_and_the_dictionaries() {
     for release in releases() {
@@ -148,7 +152,7 @@ fn check_nodes(shape: Shape) {
     for release in releases() {
         let mut site = shape.plan();
         unpack(&release.join(shape.sample()), &site);
-        // All at once: a node that starts alone waits for the others before it serves.
+        // Start all nodes concurrently, because each waits for the others before it serves clients.
         (0..NODES).for_each(|node| site.start_process(node));
         site.await_healthy();
         check_contents(&release, &site, shape);

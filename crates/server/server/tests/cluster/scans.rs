@@ -1,4 +1,5 @@
-//! A scan of a sharded cluster has all keys or fails, whenever the leadership of a shard moves.
+//! Tests that a scan of a sharded cluster either returns all keys or fails, no matter when shard
+//! leadership moves.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use aryavarth_testkit::{
 use crate::replicated::{ask, connect, expect};
 
 const KEYS: usize = 60;
-/// Cluster clients send these, but so do some others.
+/// Commands that are typical of cluster-aware clients, although some other clients send them too.
 const CLUSTER_COMMANDS: [&str; 5] =
     ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "READONLY", "ASKING"];
 
@@ -38,7 +39,8 @@ fn transfer(cluster: &TestCluster, shard: &str, node: usize) {
     eventually("the shard moves", || cluster.operate(0, &["transfer", shard, &id]).0 == Some(0));
 }
 
-/// Adds the keys of a page, and returns the next cursor. Waits for the end of a handover.
+/// Fetches one `SCAN` page into `keys`, retrying during a leadership transfer. Returns the next
+/// cursor, or `None` if the scan must restart.
 fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Option<String> {
     let bytes = |reply: &Reply| match reply {
         Reply::Bulk(bytes) => bytes.clone(),
@@ -89,7 +91,8 @@ fn an_export_during_handovers_has_all_keys_or_fails() {
     assert!(complete > 0, "no export has succeeded");
 }
 
-/// Two nodes lead a shard each, and the connection goes to the third, which forwards.
+/// Starts a cluster in which two nodes lead one shard each, and connects to the third node, which
+/// forwards requests.
 fn forwarding() -> (TestCluster, Connection) {
     let cluster = filled();
     transfer(&cluster, "1", 0);
@@ -120,7 +123,8 @@ fn a_plain_client_gets_all_keys_or_an_error() {
         assert!(ask(&mut plain, line).contains("send it by itself"), "{line}");
         assert!(ask(&mut plain, "EXEC").starts_with("EXECABORT"));
     }
-    // All keys with a hash tag are in the shard of the script.
+    // A script may scan for a pattern with its own hash tag, because all matching keys are in the
+    // script's shard.
     expect(&mut plain, &[("SET {a}1 1", "OK")]);
     let mut script =
         |line: &str| ask(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) 1 a {line}"));
@@ -181,7 +185,8 @@ fn the_port_decides_whether_a_client_gets_all_keys() {
     }
     expect(&mut plain, &[("WATCH key:1", "OK"), ("GET key:1", "value"), ("UNWATCH", "OK")]);
     assert!(ask(&mut plain, "EVAL return(redis.call('DBSIZE')) 0").contains("by itself"));
-    // The connections of a cluster client need not identify themselves.
+    // The regular port treats every connection as cluster-aware, without the client having to
+    // identify itself.
     assert!(ask(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
     let count = |node| ask(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
     eventually("each key counts once", || (0..3).map(count).sum::<Option<usize>>() == Some(KEYS));

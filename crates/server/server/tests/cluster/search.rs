@@ -1,4 +1,5 @@
-//! A search of a replicated server or of a sharded cluster has all acknowledged writes, or fails.
+//! Tests that a search on a replicated server or sharded cluster either reflects all acknowledged
+//! writes or fails.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -14,7 +15,8 @@ const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA shelf TAG page NUMER
                       place VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH books * LIMIT 0 0";
 const BOOKS: u8 = 90;
-/// More than twice the entries that a log keeps because a purge is not worthwhile.
+/// Number of filler writes. It is more than twice the number of entries that a Raft log retains
+/// because purging so few is not worthwhile.
 const FILLERS: u64 = 150;
 
 fn book(number: u8) -> String {
@@ -23,7 +25,7 @@ fn book(number: u8) -> String {
     format!("HSET book:{number} shelf s{} page {number} title {title} place {place}", number % 7)
 }
 
-/// Sends a write until it is acknowledged.
+/// Retries a write until it is acknowledged.
 fn write(client: &mut Client, line: &str) {
     let words: Vec<&str> = line.split(' ').collect();
     eventually(line, || matches!(client.ask(&words), Outcome::Answered(_)));
@@ -36,7 +38,8 @@ fn fill(cluster: &TestCluster) {
     (0..3).for_each(|node| assert_eq!(answer(cluster, node, "FT._LIST"), "[books]"));
 }
 
-/// The first reply that is no error. Unlike a wrong answer, an error may pass.
+/// Retries a command until it succeeds, and returns the reply. Transient errors are acceptable,
+/// whereas wrong results are not.
 fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
     let reply = || connect(cluster, node).ask(&words).ok().filter(|reply| !reply.has_error());
@@ -55,15 +58,18 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     expect(&mut pinned, &[(COUNT, "[90]"), ("CONFIG SET loglevel debug", "OK")]);
     expect(&mut connect(&cluster, leader), &[("CONFIG SET raft-log-keep 0", "OK")]);
 
-    // It keeps running, so its index has the old keys when the snapshot arrives.
+    // Freeze the follower instead of killing it, so that its index still contains the old keys when
+    // the snapshot arrives.
     cluster.signal(behind, "-STOP");
     let mut client = Client::new(vec![cluster.address(leader).to_owned()]);
-    // The leader sends a silent follower only a few entries, so it gets none of the changes.
+    // The leader sends only a few entries to an unresponsive follower, so these filler writes keep
+    // the later changes from reaching it.
     (0..FILLERS).for_each(|_| write(&mut client, "INCR filler"));
     for line in ["DEL book:1 book:2 book:3", "HSET book:4 page 400", "DEL book:5"] {
         write(&mut client, line);
     }
-    // Until the follower has been silent for some seconds, the leader keeps the entries for it.
+    // Wait for the log to be purged. The leader retains entries for a follower until it has been
+    // unresponsive for several seconds.
     cluster.await_status(leader, "the log is not purged", |status| {
         let number = |field: &str| status["shards"][1][field].as_u64().unwrap_or(0);
         number("last") > number("log_held") + u64::from(BOOKS) + FILLERS / 2
@@ -130,14 +136,15 @@ fn shards_answer_as_a_single_server() {
     let pages = read_cursor(&mut node);
     assert_eq!((pages.len(), pages), (3, read_cursor(&mut single)));
 
-    // The settings of the node that gets a search apply on all shards.
+    // The settings of the node that receives a search apply to all shards.
     let short = "FT.SEARCH books @shelf:{s*} LIMIT 0 0";
     expect(&mut node, &[(short, "[0]"), ("CONFIG SET search-min-prefix 1", "OK"), (short, "[90]")]);
     assert_eq!(answer(&cluster, 0, short), "[0]");
     expect(&mut node, &[("FT.CONFIG SET MINPREFIX 1", "OK")]);
     eventually("the setting stays on one node", || answer(&cluster, 0, short) == "[90]");
 
-    // A value of JSON has a number and a text, and both pass between nodes.
+    // A JSON value has both a numeric and a textual form, and both must be transmitted between
+    // nodes.
     expect(&mut node, &[("FT.CREATE json ON JSON SCHEMA $.n AS n NUMERIC", "OK")]);
     write(&mut Client::new(cluster.addresses()), r#"JSON.SET one $ {"n":9}"#);
     let doubled = "FT.AGGREGATE json * LOAD 1 n APPLY @n*2 AS a DIALECT 3";

@@ -1,4 +1,5 @@
-//! A node that builds its search indexes leads only if no ready node can.
+//! Tests that a node that is still building its search indexes leads only if no node with complete
+//! indexes can.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +7,14 @@ use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port
 
 use crate::replicated::{ask, connect, expect, roles};
 
-/// Indexes are added for this long, so that a rebuild outlasts a handover on any machine.
+/// How long the test keeps creating indexes, so that rebuilding them takes longer than a leadership
+/// transfer on any machine.
 const BUILD_TIME: Duration = Duration::from_secs(20);
 const DOCUMENTS: usize = 200;
 const ELECTED: &str = "elected leader (term";
 
-/// Returns the number of indexes.
+/// Writes the documents, creates indexes over them for up to `BUILD_TIME`, and returns the number
+/// of indexes.
 fn fill(cluster: &TestCluster, leader: usize) -> usize {
     let mut client = connect(cluster, leader);
     for key in 0..DOCUMENTS {
@@ -67,7 +70,8 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     let mut cluster = cluster.begun();
     let elections = |cluster: &TestCluster| [0, 1, 2].map(|it| cluster.count_in_log(it, ELECTED));
     let [leader, one, other] = roles(&cluster);
-    // A failover tries the lowest id first.
+    // A failover tries the lowest node ID first, so make that node the one that is rebuilding its
+    // indexes.
     let [building, ready] =
         if cluster.id(one) < cluster.id(other) { [one, other] } else { [other, one] };
     let before = elections(&cluster);
@@ -97,7 +101,7 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     cluster.run(ready);
     await_built(&cluster, ready, indexes);
 
-    // The ready node misses entries, so the other one wins the election.
+    // Make the ready node miss log entries, so that the rebuilding node wins the election.
     restart_without_indexes(&mut cluster, building);
     cluster.signal(ready, "-STOP");
     let mut client = connect(&cluster, leader);
@@ -107,7 +111,7 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     cluster.await_log(building, "search indexes not ready here", 1);
     await_leader(&cluster, ready);
 
-    // Without a ready node, one that builds takes over.
+    // If no node has complete indexes, one that is still building them becomes leader.
     start_without_indexes(&mut cluster, leader);
     restart_without_indexes(&mut cluster, building);
     cluster.stop(ready);

@@ -1,4 +1,4 @@
-//! The cluster secret is rotated one node at a time, while clients write.
+//! Tests rotating the cluster secret one node at a time while clients write.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ const OLD: &str = "the secret before the rotation\n";
 const NEW: &str = "the secret after the rotation\n";
 const BOTH: &str = "the secret after the rotation\n---\nthe secret before the rotation\n";
 
-/// Three nodes, each with a secret file of its own.
+/// A three-node cluster in which each node has its own secret file.
 struct Deployment {
     cluster: TestCluster,
     files: Vec<PathBuf>,
@@ -61,7 +61,8 @@ fn the_status_leads_through_a_rotation_without_a_restart() {
     deployment.await_remark("ok", "do not remove the old secret yet");
     deployment.reload(1, BOTH);
     deployment.await_remark("ok", &format!("not yet first on node {}\"", cluster.id(2)));
-    // The operator drops the old secret too early, and then follows the advice.
+    // Simulate an operator who removes the old secret too early and then follows the advice in the
+    // status.
     deployment.reload(1, NEW);
     deployment.await_remark("at-risk", "cannot reconnect");
     deployment.reload(2, BOTH);

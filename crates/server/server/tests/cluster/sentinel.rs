@@ -1,4 +1,5 @@
-//! The Sentinel port: every node names the leader, and notifies its subscribers of a new one.
+//! Tests the Sentinel port, on which every node reports the current leader and notifies subscribers
+//! when it changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use crate::replicated::{ask, connect, expect};
 
 type Fields = BTreeMap<String, String>;
 
-/// Nodes on one host, each with another Sentinel port.
+/// A replicated server whose nodes run on one host, each with its own Sentinel port.
 struct Watched {
     cluster: TestCluster,
     sentinels: Vec<String>,
@@ -37,14 +38,15 @@ impl Watched {
         self.connect(node).ask(words).unwrap()
     }
 
-    /// The leader that a node names.
+    /// Returns the leader according to the Sentinel port of `node`, if it knows one.
     fn named_by(&self, node: usize) -> Option<usize> {
         let reply = self.ask(node, &["SENTINEL", "get-master-addr-by-name", "mymaster"]);
         let address = (reply != Reply::Null).then(|| texts(&reply).join(":"))?;
         Some(self.cluster.addresses().iter().position(|it| *it == address).unwrap())
     }
 
-    /// Waits until these nodes name the same one of them.
+    /// Waits until all of `nodes` report the same leader from among themselves, and returns that
+    /// leader.
     fn await_leader(&self, nodes: &[usize]) -> usize {
         eventually_some("the nodes name one leader", || {
             let leader = self.named_by(nodes[0]).filter(|leader| nodes.contains(leader))?;
@@ -52,14 +54,14 @@ impl Watched {
         })
     }
 
-    /// The addresses that `SENTINEL what mymaster` lists with exactly these flags.
+    /// Returns the addresses that `SENTINEL <what> mymaster` lists with exactly the given flags.
     fn listed(&self, node: usize, what: &str, flags: &str) -> BTreeSet<String> {
         let Reply::Array(all) = self.ask(node, &["SENTINEL", what, "mymaster"]) else { panic!() };
         let flagged = all.iter().map(fields).filter(|it| it["flags"] == flags);
         flagged.map(|it| format!("{}:{}", it["ip"], it["port"])).collect()
     }
 
-    /// `HOST PORT` of a node's data port, as events have it.
+    /// Returns a node's client address in the `HOST PORT` format used by Sentinel events.
     fn words(&self, node: usize) -> String {
         self.cluster.address(node).replace(':', " ")
     }
@@ -78,7 +80,7 @@ fn fields(reply: &Reply) -> Fields {
     texts(reply).chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
 }
 
-/// Skips messages until one ends as `wanted` says. The connection fails if none comes.
+/// Discards messages until one satisfies `wanted`. Panics with a connection error if none arrives.
 fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
     while !wanted(&texts(&subscriber.reply().unwrap()).join(" ")) {}
 }
@@ -87,8 +89,8 @@ fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
-    // On a busy machine, the leadership may move by itself. So the test relies only on this: a
-    // node that was killed is replaced, and the last switch leads to the node that is named.
+    // On a busy machine, leadership may move unprompted. The test therefore assumes only that a
+    // killed leader is replaced, and that the last switch event names the reported leader.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
     for node in 0..3 {
         let mut by_name = watched.connect(node);
@@ -160,7 +162,7 @@ fn idle_connections_make_room_and_the_password_is_checked() {
     let mut watched = Watched::start(1, settings, Timeouts::Long);
     let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
     let mut known = watched.connect(0);
-    // The last ones are delayed.
+    // The last of these failed logins are throttled.
     for _ in 0..5 {
         assert!(is_error(known.ask(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
     }
@@ -188,12 +190,13 @@ fn other_connections_do_not_push_out_subscribers() {
     };
     let mut subscribers = [subscribe(), subscribe(), subscribe()];
     let _silent: Vec<_> = (0..10).map(|_| watched.connect(0)).collect();
-    // Connections are accepted in order, so the reply follows the eviction of the silent ones.
+    // Connections are accepted in order, so this reply arrives only after the idle connections have
+    // been evicted.
     assert_eq!(watched.ask(0, &["PING"]), Reply::Simple("PONG".into()));
     for subscriber in &mut subscribers {
         assert_eq!(texts(&subscriber.ask(&["PING"]).unwrap()), ["pong", ""]);
     }
-    // Subscribers cannot keep other clients out either.
+    // Conversely, many subscribers cannot lock out other clients.
     let _more: Vec<_> = (0..10).map(|_| subscribe()).collect();
     assert_eq!(watched.ask(0, &["PING"]), Reply::Simple("PONG".into()));
 }

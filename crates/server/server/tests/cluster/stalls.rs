@@ -1,4 +1,5 @@
-//! One thread, the disk or the log of a real server hangs, while the rest of its process keeps running.
+//! Tests stall detection: one thread, the disk or the log output of a real server hangs while the
+//! rest of the process keeps running.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,7 +19,8 @@ use crate::full_and_slow_disks::Slowness;
 use crate::load::Load;
 use crate::replicated::ask;
 
-/// This is longer than a stall may go unnoticed, on a node and on a standalone server.
+/// A wait that exceeds the time needed to detect a stall, on both a cluster node and a standalone
+/// server.
 const BEYOND_LIMIT: Duration = Duration::from_secs(7);
 const DISK: &str = "a disk sync hangs";
 const WORKER: &str = "a worker thread is stuck";
@@ -49,7 +51,8 @@ fn await_not_ready(admin: &str, symptom: &str) {
     });
 }
 
-/// Returns the ids of the threads of a process by their names, of which the kernel keeps 15 bytes.
+/// Returns the thread IDs of a process, grouped by thread name. The kernel truncates names to 15
+/// bytes.
 fn threads(process: &str) -> BTreeMap<String, Vec<String>> {
     let mut threads = BTreeMap::<String, Vec<String>>::new();
     for task in std::fs::read_dir(format!("/proc/{process}/task")).unwrap().flatten() {
@@ -101,7 +104,8 @@ impl Nodes {
         eventually_some("one of the nodes leads", || nodes.iter().copied().find(leads))
     }
 
-    /// Asserts that writes complete through each of these nodes, and so through each worker of the leader.
+    /// Asserts that writes succeed through each of the given nodes, using enough connections to
+    /// reach every worker of the leader.
     fn assert_writes(&self, through: &[usize]) {
         for node in through {
             let address = self.cluster.address(*node).to_owned();
@@ -113,8 +117,9 @@ impl Nodes {
         }
     }
 
-    /// Asserts that another node takes over from `victim`, and that `victim` is reported with `symptom`.
-    /// The status has `in_status` instead if the stall stops the heartbeats.
+    /// Asserts that another node takes over from `victim`, that the victim's `/readyz` reports
+    /// `symptom`, and that the cluster status reports `in_status`. The two texts differ if the
+    /// stall also stops heartbeats.
     fn assert_failover(&self, victim: usize, symptom: &str, in_status: &str) {
         let others = [(victim + 1) % 3, (victim + 2) % 3];
         self.await_leader_among(&others);
@@ -231,7 +236,7 @@ fn a_stalled_standalone_server_is_not_ready_and_sends_no_keep_alives() {
         await_ready(admin);
     }
     assert_eq!(server.client().info("aryavarth_stalls"), "3");
-    // Another thread of the pool starts the job that was meant for a frozen one.
+    // A job intended for a frozen thread is picked up by another thread of the pool.
     for name in ["aryavarth-job-0", "aryavarth-job-1", "aryavarth-job-2"] {
         let _frozen = freeze(&process, name);
         (0..4).for_each(|_| assert_eq!(ask(&mut server.client(), "KEYS *"), "[]"));
@@ -260,7 +265,7 @@ fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
     let server = TestServer::new();
     let path = server.path().join("pipe");
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-    // With write access, opening does not wait for the other end.
+    // Open the FIFO for writing as well, so that `open` does not block waiting for the other end.
     let pipe = std::fs::File::options().read(true).write(true).open(&path).unwrap();
     match is_logfile {
         true => (server.set("logfile", path.display()).start(), pipe),
@@ -268,7 +273,8 @@ fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
     }
 }
 
-/// Makes the server log until it drops lines, and asserts that it completes writes all the while.
+/// Makes the server log until it starts dropping lines, asserting that writes keep succeeding
+/// throughout.
 fn overflow_log(client: &mut Connection) {
     let script =
         "redis.log(redis.LOG_WARNING, string.rep('x', 1000)) return redis.call('INCR', 'n')";

@@ -1,6 +1,6 @@
-//! Thirty nodes in network namespaces and three zones, under a light load: the cluster grows from
-//! three, loses a zone, and shrinks to six. Prints the figures of `docs/scale.md`. On two cores, it
-//! needs optimised servers.
+//! A scale test with thirty nodes in network namespaces across three zones. Under a light load, the
+//! cluster grows from three nodes to thirty, loses a zone, and shrinks to six. The test prints the
+//! measurements for `docs/scale.md`. On two cores, it requires optimised server builds.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -21,12 +21,12 @@ const ZONES: usize = 3;
 const LAST_NODES: usize = 6;
 const KEYS: usize = 10_000;
 const VALUE_LENGTH: usize = 1000;
-/// The nodes share a few cores.
+/// Settings for every node. Each gets one I/O thread, because all nodes share a few cores.
 const SETTINGS: &[&str] = &["--io-threads", "1"];
-/// Between two requests of a client.
+/// Delay between consecutive requests of each client.
 const PAUSE: Duration = Duration::from_millis(800);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(1200);
-/// A cluster is at rest if no replica and no leader has moved for this long.
+/// The cluster counts as stable once no replica or leader has moved for this long.
 const REST: Duration = Duration::from_secs(20);
 
 #[test]
@@ -53,7 +53,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let (stop, stopped) = mpsc::channel::<()>();
     let (acknowledge, acknowledged) = mpsc::channel();
     let mut client = Client::impatient(cluster.addresses());
-    // Writes new keys, which reach all shards.
+    // This background writer keeps creating new keys, so that all shards receive writes.
     let writer = cluster.spawn(move || {
         let goes_on = |_: &u64| stopped.recv_timeout(PAUSE / 4) == Err(RecvTimeoutError::Timeout);
         for key in (0..).take_while(goes_on).map(|number| format!("new:{number}")) {
@@ -85,7 +85,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     load.await_all_written(TIMEOUT);
     end_phase(&cluster, &left, begun);
 
-    // The oldest nodes leave, so the meta group moves too.
+    // Remove the oldest nodes, so that the meta group has to move as well.
     let (leaving, staying) = left.split_at(left.len() - LAST_NODES);
     let ids: Vec<String> = leaving.iter().map(|node| cluster.id(*node).to_string()).collect();
     leaving.iter().for_each(|node| cluster.allow_exit(*node));
@@ -103,7 +103,8 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     assert_filled(&cluster, &keys, VALUE_LENGTH);
 }
 
-/// Waits until the cluster has these nodes and rests, and checks its placement.
+/// Waits until the cluster consists of `nodes` and is stable, then checks that replicas and leaders
+/// are well distributed.
 fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
     let mut last = None;
     let mut since = Instant::now();

@@ -1,4 +1,5 @@
-//! Transactions, as clients see them that read one key after the other, at the leader and at its followers.
+//! Tests that transactions appear atomic to clients that read one key at a time, on both the leader
+//! and its followers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
-/// Keys that each transaction writes.
+/// Number of keys that each transaction writes.
 const KEYS: usize = 32;
 const TRANSACTIONS: u64 = 1_500;
 
@@ -14,7 +15,8 @@ fn key(number: usize) -> String {
     format!("{{tag}}{number}")
 }
 
-/// Writes the number of each transaction to all keys, at the node that leads their shard.
+/// Runs a series of transactions on the shard's leader, each of which sets all keys to its sequence
+/// number.
 fn write(addresses: Vec<String>) {
     let mut addresses = addresses.into_iter().cycle();
     let mut leader = None;
@@ -37,7 +39,7 @@ fn write(addresses: Vec<String>) {
             });
             match replies.last().unwrap() {
                 Reply::Array(done) => break assert_eq!(done.len(), KEYS),
-                // Another node leads.
+                // This node is not the leader, so try the next one.
                 Reply::Error(_) => leader = None,
                 other => panic!("{other:?}"),
             }
@@ -45,8 +47,8 @@ fn write(addresses: Vec<String>) {
     }
 }
 
-/// Reads all keys one by one from a node, until it is stopped. Once one key shows a transaction,
-/// all others must.
+/// Reads the keys one at a time from a node until `stop` is set. Once a transaction is visible in
+/// one key, it must be visible in all the others.
 fn read(address: &str, stop: &AtomicBool) {
     let mut connection = Connection::open(address).unwrap();
     let begun = connection.ask(&["READONLY", "MAXSTALENESS", "60000"]).unwrap();
@@ -59,7 +61,8 @@ fn read(address: &str, stop: &AtomicBool) {
         for key in &keys {
             let seen = match connection.reply().unwrap() {
                 Reply::Null => 0,
-                // The node does not know just now how old its replica is.
+                // The node temporarily cannot tell how stale its replica is, so it rejected the
+                // read.
                 Reply::Error(_) => continue,
                 reply => reply.value().unwrap(),
             };
@@ -96,12 +99,12 @@ fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));
     let mut moved = 0;
-    // The first node leads already.
+    // Skip the first node, because it is already the leader.
     for id in ids.iter().cycle().skip(1) {
         if writer.is_finished() {
             break;
         }
-        // On a busy machine one may take too long.
+        // A leadership transfer may time out on a busy machine, so failures are tolerated.
         let (code, _) = cluster.operate(0, &["transfer", "all", id]);
         moved += usize::from(code == Some(0));
         std::thread::sleep(Duration::from_millis(100));

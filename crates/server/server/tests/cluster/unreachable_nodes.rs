@@ -1,4 +1,5 @@
-//! The status names the cause for which a node is unreachable, and the remedy that it names works.
+//! Tests that the cluster status reports why a node is unreachable, and that the suggested remedy
+//! works.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,14 +7,14 @@ use std::net::{TcpListener, TcpStream};
 use aryavarth_testkit::{TestCluster, Timeouts, eventually, eventually_some, free_port};
 use serde_json::Value;
 
-/// Returns the problems of a status, each with its advice, one on each line.
+/// Formats the problems in a cluster status, one per line, each with its suggested action.
 pub fn problems(status: &Value) -> String {
     let problems = status["problems"].as_array().unwrap().iter();
     problems.map(|problem| format!("{} -> {}\n", problem["what"], problem["action"])).collect()
 }
 
-/// Waits until the status of `asked` has this cause for the node `id`, and a problem of that node
-/// whose advice contains `remedy`.
+/// Waits until node `asked` reports node `id` as unreachable because of `cause`, with advice that
+/// contains `remedy`.
 pub fn await_cause(cluster: &TestCluster, asked: usize, id: u64, cause: &str, remedy: &str) {
     cluster.await_status(asked, &format!("node {id} is not reported as {cause}"), |status| {
         let mut diagnoses = status["unreachable"].as_array().into_iter().flatten();
@@ -26,7 +27,7 @@ pub fn await_cause(cluster: &TestCluster, asked: usize, id: u64, cause: &str, re
     });
 }
 
-/// Waits until the status of each of three nodes is `ok` and has no remarks.
+/// Waits until all three nodes report the state `ok` and no problems.
 pub fn await_no_problems(cluster: &TestCluster) {
     for node in 0..3 {
         cluster.await_status(node, "problems remain", |status| {
@@ -37,7 +38,8 @@ pub fn await_no_problems(cluster: &TestCluster) {
     }
 }
 
-/// Gives a node that has not started yet an admin endpoint, and returns its address.
+/// Configures an admin endpoint for a node that has not started yet, and returns the endpoint's
+/// address.
 pub fn add_admin_endpoint(cluster: &mut TestCluster, node: usize) -> String {
     let host = cluster.address(node).rsplit_once(':').unwrap().0.to_owned();
     let address = format!("{host}:{}", free_port(&host));
@@ -97,7 +99,7 @@ fn a_wiped_volume_is_reported_with_the_command_that_heals_the_cluster() {
     let id = cluster.id(2);
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
     wipe(&mut cluster, 2);
-    // Without `join`, the process has no address to ask.
+    // Start the wiped node without `join`, so that it has no peer to contact and stays idle.
     let mut idle = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
     let idle = cluster.start_command(2, &mut idle);
     await_cause(&cluster, 0, id, "no-cluster", &remedy);
@@ -128,7 +130,8 @@ fn a_wrong_secret_is_reported_on_both_sides_and_corrected_by_a_reload() {
     cluster.configure(2, &["--cluster-secret-file", file.to_str().unwrap()]);
     cluster.run(2);
     await_cause(&cluster, 0, id, "wrong-secret", "cluster-secret-file");
-    // The misconfigured node has no majority, and a recovery there would split the cluster.
+    // The misconfigured node has no quorum, but it must not suggest a recovery, which would split
+    // the cluster.
     await_cause(&cluster, 2, first, "wrong-secret", "cluster-secret-file");
     let advice = eventually_some("both other nodes are diagnosed", || {
         Some(problems(&cluster.status(2)?)).filter(|it| it.matches("secret differs").count() == 2)
@@ -145,7 +148,8 @@ fn the_survivors_report_a_second_cluster_that_was_founded_on_a_wiped_volume() {
     let mut cluster = plan().begun();
     let id = cluster.id(0);
     wipe(&mut cluster, 0);
-    // The first node of a test cluster always has `--init`. It exits once the survivors call it.
+    // The first node of a test cluster always runs with `--init`, so it bootstraps a second
+    // cluster. It exits once the survivors contact it.
     cluster.start_process(0);
     cluster.allow_exit(0);
     assert_eq!(cluster.await_end(0), Some(14));

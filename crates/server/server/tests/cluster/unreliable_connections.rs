@@ -1,4 +1,4 @@
-//! Nodes whose lines to one another are bad, under load.
+//! Tests clusters under load whose links between nodes are slow, lossy, broken or corrupt data.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn the_others_go_on_when_lines_die_in_one_direction() {
     let lines = cluster.network().lines.as_ref().unwrap();
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
-    // What it asks the others does not arrive; what they ask it does.
+    // Drop the leader's requests to the other nodes, while their requests still reach it.
     others.iter().for_each(|other| lines.set(chief, *other, Weather::Dead));
     load.await_all_written(BOUND);
     lines.set_all(Weather::Clear);
@@ -50,7 +50,7 @@ fn the_others_go_on_when_lines_die_in_one_direction() {
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| lines.set(*other, chief, Weather::Dead));
     load.await_all_written(BOUND);
-    // Two that hear a third, and not one another.
+    // Cut the link between two nodes, both of which can still reach the third.
     lines.set_all(Weather::Clear);
     lines.set(0, 1, Weather::Dead);
     lines.set(1, 0, Weather::Dead);
@@ -69,8 +69,8 @@ fn bits_that_were_turned_on_the_way_are_noticed() {
     let lines = cluster.network().lines.as_ref().unwrap();
     lines.set_all(Weather::Noisy(100));
     load.await_more(1500);
-    // A connection on which the header of a frame was corrupted can be useless without either side knowing:
-    // what is asked on it outside of the streams would wait for it to break.
+    // Break all connections. A corrupted frame header can leave a connection unusable without
+    // either side noticing, and non-streaming requests on it would hang until it breaks.
     lines.set_all(Weather::Breaking(1));
     std::thread::sleep(Duration::from_secs(1));
     lines.set_all(Weather::Clear);

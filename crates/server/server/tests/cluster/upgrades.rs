@@ -1,6 +1,7 @@
-//! Rolling upgrades under load: forth, back, and finalized.
+//! Tests rolling upgrades under load: upgrading, rolling back, and finalizing.
 //!
-//! The old release is this build with a lower cluster version. `samples.rs` tests the files of real releases.
+//! The old release is simulated by running this build with a lower cluster version. `samples.rs`
+//! tests the files written by real releases.
 
 use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
@@ -9,24 +10,26 @@ use aryavarth_topology::ClusterVersion;
 use crate::all_types::{contents, fill};
 use crate::load::Load;
 
-/// The exit code of a refusal.
+/// The exit code of a rejected command, and of a node that is not allowed to run.
 const REFUSED: Option<i32> = Some(14);
 
 const NEW: u16 = ClusterVersion::NEWEST.0;
 const OLD: u16 = NEW - 1;
 
-/// A cluster under load, with values of all types.
+/// A cluster that is being upgraded under load and contains values of all data types.
 struct Upgrade {
     cluster: TestCluster,
     load: Load,
-    /// The nodes that are members.
+    /// Indexes of the nodes that are currently cluster members.
     nodes: [usize; 3],
-    /// The prefixes of the values that were written, and what was read then.
+    /// The key prefix of each set of values written so far, paired with the contents read back at
+    /// the time.
     written: Vec<(String, String)>,
 }
 
 impl Upgrade {
-    /// Restarts each node with a release. One of them is killed. Each then leads all shards, and writes values.
+    /// Restarts each node with cluster version `version`, killing one instead of stopping it
+    /// gracefully. After its restart, each node leads all shards and writes new values.
     fn roll_to(&mut self, version: u16) {
         self.cluster.set_cluster_version(version);
         for node in self.nodes {
@@ -42,7 +45,8 @@ impl Upgrade {
         }
     }
 
-    /// Replaces the last node by a new one with a release, which gets snapshots from the other two.
+    /// Replaces the last node with a new one that runs cluster version `version` and receives
+    /// snapshots from the other two.
     fn replace_node(&mut self, version: u16) {
         self.cluster.set_cluster_version(version);
         let old = self.nodes[2];
@@ -56,7 +60,7 @@ impl Upgrade {
         self.lead_with(new);
     }
 
-    /// Makes a node the leader of its shards, and reads all values.
+    /// Makes a node the leader of its shards, and verifies all values written so far.
     fn lead_with(&self, node: usize) {
         self.operate(&["transfer", "all", &self.cluster.id(node).to_string()]);
         self.load.await_all_written(TIMEOUT);
@@ -73,7 +77,8 @@ impl Upgrade {
         self.written.push((prefix, read));
     }
 
-    /// Runs `aryavarth cluster …`, again while a node is not ready for it. Returns its output.
+    /// Runs an `aryavarth cluster` subcommand and returns its output, trying up to five times in
+    /// case a node is not ready.
     fn operate(&self, words: &[&str]) -> String {
         let mut said = String::new();
         for _ in 0..5 {

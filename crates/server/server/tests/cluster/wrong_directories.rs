@@ -1,5 +1,5 @@
-//! Directories that have lost something, were copied or belong elsewhere: each is refused by the process
-//! that is started with it, with a text that names the reason, and no member comes to harm.
+//! Tests data directories that are incomplete, were copied, or belong to another cluster. A process
+//! started on one must refuse to run and explain why, without harming any cluster member.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,12 +9,12 @@ use aryavarth_testkit::{Connection, Log, Process, TestCluster, Timeouts, eventua
 use crate::load::Load;
 use crate::replicated::{ask, connect, shown};
 
-/// The exit code of a node that may not run.
+/// The exit code of a node that is not allowed to run.
 const REFUSED: Option<i32> = Some(14);
-/// That of a command that has waited long enough.
+/// The exit code of a command that timed out.
 const LATE: Option<i32> = Some(6);
 
-/// Runs a process to its end: its exit code, and what it said.
+/// Runs a process to completion, and returns its exit code and output.
 fn end(command: &mut Command) -> (Option<i32>, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let log = Log(file.path().to_owned());
@@ -42,21 +42,22 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
     let store = cluster.store(1);
     let client = cluster.address(1).to_owned();
     let peer = cluster.peer(1).to_owned();
-    // Its log is lost, and who it is is not.
+    // The node loses its log but keeps its identity file.
     std::fs::remove_dir_all(store.join("segments")).unwrap();
     assert_refused(&mut cluster.serve(&store, &client, &peer), &["its log was lost", "--lost"]);
-    // All is lost: it would be another node at the same address.
+    // With the whole directory lost, the process would join as a new node at an address that is
+    // already registered.
     std::fs::remove_dir_all(&store).unwrap();
     let mut command = cluster.serve(&store, &client, &peer);
     assert_refused(command.args(["--join", cluster.peer(0)]), &["is the address of node"]);
-    // What the texts advise.
+    // Follow the advice in the error messages and remove the node as lost.
     let status = cluster.status(0).unwrap();
     let nodes = status["nodes"].as_array().unwrap();
     let wiped = nodes.iter().find(|node| node["client"] == client.as_str()).unwrap();
     let words = ["CLUSTER", "REMOVE", &wiped["id"].to_string(), "LOST"];
     eventually("the node counts as lost", || {
         let reply = shown(&connect(&cluster, 0).ask(&words).unwrap());
-        // Its last heartbeat may have come a moment ago.
+        // The removal is rejected as long as the node's last heartbeat is recent.
         assert!(reply == "OK" || reply.contains("so it is not lost"), "{reply}");
         reply == "OK"
     });
@@ -78,7 +79,7 @@ fn two_processes_are_not_one_node() {
     copy(&cluster.store(2), &twin);
     cluster.run(2);
     load.await_more(300);
-    // Elsewhere, under the same id, with a log that ends before.
+    // Start the copy at another address, with the same node ID and a shorter log.
     let elsewhere = TestCluster::plan(1, 4);
     let mut command = cluster.serve(&twin, elsewhere.address(0), elsewhere.peer(0));
     assert_refused(&mut command, &["runs at", "copied"]);
@@ -92,10 +93,11 @@ fn a_node_of_another_cluster_is_ignored() {
     let mut other = TestCluster::start(1, 4);
     let load = Load::start(&cluster);
     load.await_more(300);
-    // One of another cluster comes to be where others look for one of this cluster.
+    // Move a node of another cluster to the peer address of one of this cluster's members.
     cluster.kill(2);
     assert_eq!(other.stop(0), Some(0), "{}", other.log(0));
-    // Without any keys it looks like a node whose disk was lost, and which founded a cluster rather than to join.
+    // Without any keys, the foreign node looks like a member that lost its disk and then
+    // bootstrapped a new cluster instead of joining.
     let serve =
         |other: &TestCluster| cluster.serve(&other.store(0), other.address(0), cluster.peer(2));
     assert_refused(&mut serve(&other), &["has a node", "--join"]);
@@ -110,7 +112,8 @@ fn a_node_of_another_cluster_is_ignored() {
     load.judge(&cluster);
 }
 
-/// A node of no cluster, at a place of `elsewhere`, whose secret no other node has.
+/// Builds the command for a new node whose secret no other node shares, using the directory and
+/// addresses of `elsewhere`.
 fn without_the_secret(elsewhere: &TestCluster) -> Command {
     let store = elsewhere.store(0);
     let secret = store.with_extension("secret");
@@ -140,7 +143,7 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
     assert_eq!(code, REFUSED, "{said}");
     let reason = format!("{address} has exited or was refused: see its log");
     assert!(said.contains(&reason), "{said}");
-    // And there it is.
+    // The rejected node's log contains the reason, as the error message promised.
     let status = waiting.await_end().unwrap();
     let logged = elsewhere.log(0);
     assert_eq!(status.code(), REFUSED, "{logged}");
@@ -151,7 +154,7 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
 #[test]
 fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_later() {
     let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
-    // No node can admit another.
+    // Take away the quorum, so that no new node can be admitted.
     (1..3).for_each(|node| cluster.kill(node));
     let elsewhere = TestCluster::plan(1, 4);
     let address = elsewhere.address(0);
@@ -202,7 +205,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
         await_ok(at, "GET key");
     }
 
-    // The cluster has stored a password, and its node restarts without the secret.
+    // Once the cluster has stored a password, its node refuses to restart without a cluster secret.
     let mut closed = places.serve(&places.store(0), places.address(0), places.peer(0));
     let closed = places.start_command(0, &mut closed);
     await_ok(0, "ACL CLUSTER-SETUSER default >secret");

@@ -1,4 +1,5 @@
-//! The change stream has exactly the changes that the data has, or reports a gap.
+//! Tests that the change stream either contains exactly the changes applied to the data or reports
+//! a gap.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ fn words(value: &Value) -> String {
     }
 }
 
-/// The commands after `position`, and the position after them or the error.
+/// Reads the change stream after `position`. Returns the commands, and either the final position or
+/// the error that stopped the read.
 fn read(client: &mut Connection, position: &str) -> (Vec<String>, RedisResult<String>) {
     let mut commands = Vec::new();
     let mut position = position.to_owned();
@@ -58,7 +60,8 @@ fn assert_lost(client: &mut Connection, position: &str) {
 fn data_and_changes_agree_after_a_crash_at_any_call() {
     let lines = ["INCR a", "INCR a", "SWAPDB 0 1", "INCR a", "SWAPDB 0 1", "INCR a"];
     let all = ["SET a 1", "SET a 2", "SWAPDB 0 1", "SET a 1", "SWAPDB 0 1", "SET a 3"];
-    // The key in both databases, after each number of changes.
+    // The expected values of the key in databases 0 and 1, indexed by the number of changes
+    // applied.
     let states = [(0, 0), (1, 0), (2, 0), (0, 2), (1, 2), (2, 1), (3, 1)];
     for call in 1.. {
         let disk = SimDisk::new();
@@ -78,7 +81,7 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
             let (found, end) = read(&mut client, "0");
             assert_eq!(found, all[..found.len()], "{what}");
             if let Err(error) = end {
-                // `SWAPDB` is in no batch.
+                // Only `SWAPDB` may leave a gap, because it is not part of an atomic write batch.
                 assert_eq!((&*code(&error), all[found.len()]), ("CHANGESLOST", all[2]), "{what}");
                 continue;
             }
@@ -105,10 +108,11 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
                 "HPEXPIREAT k 9000000000000 FIELDS 1 f1",
                 "HSET k f1 value, HPEXPIREAT k 9000000000000 FIELDS 1 f1",
             ),
-            // On a copy that is behind, the field may have expired, and the key with it.
+            // The change recreates the field and the key's TTL, because on a lagging replica the
+            // field may have expired and taken the key with it.
             ("HPERSIST k FIELDS 3 f1 f1 none", "HSET k f1 value, PEXPIREAT k 9500000000000"),
             ("HGETDEL k FIELDS 2 f1 none", "HDEL k f1"),
-            // The value is copied once, however often its field is named.
+            // A field is recorded only once, no matter how often the command names it.
             ("HSET k f2 a f2 b f2 last", "HSET k f2 last"),
         ] {
             let position = now(&mut client);
@@ -118,7 +122,7 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
             assert_eq!(found, expected.replace(" k ", &named));
         }
     }
-    // The deadline of its last field is not that of the key.
+    // The expiration time of a hash's last field must not be reported as that of the key.
     run(&mut client, "HSETEX all PXAT 9000000000000 FIELDS 1 f value").unwrap();
     let position = now(&mut client);
     run(&mut client, "HPERSIST all FIELDS 1 f").unwrap();
@@ -197,7 +201,8 @@ fn a_full_disk_accepts_removals_and_reports_their_gap() {
         (0..).take_while(|n| run(&mut client, &format!("SET k{n} {value}")).is_ok()).count();
     let (found, position) = changes(&mut client, "0").unwrap();
     assert_eq!(found.len(), stored);
-    // After single removals, compaction could free the space for their changes in time.
+    // Delete many keys with one command. With individual deletes, compaction could free enough
+    // space in time to record them.
     let keys: String = (0..100).map(|number| format!(" k{number}")).collect();
     disk.fill();
     assert_eq!(run(&mut client, &format!("DEL{keys}")).unwrap(), Value::Int(100));

@@ -1,4 +1,5 @@
-//! A slow disk: a request that needs it makes no other client wait, and looks as if it ran once.
+//! Tests reads of data that is not in memory. A request that needs the disk must not block other
+//! clients, and must appear to have run exactly once.
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Snapshot};
@@ -11,7 +12,7 @@ const WORKERS: &str = "aryavarth-io";
 const OWNERS: usize = 8;
 
 struct Cold {
-    /// Stops compression and gathering, which would read pages and move records.
+    /// Held to suspend compression and defragmentation, which would load pages and move records.
     _snapshot: Snapshot,
     disk: SimDisk,
     machine: Machine,
@@ -19,7 +20,8 @@ struct Cold {
 }
 
 impl Cold {
-    /// A server with strings, and with collections that have grown in turn.
+    /// Starts a server whose data exceeds its memory budget. The data consists of strings and of
+    /// collections whose records are interleaved in the log.
     fn start() -> Cold {
         let disk = SimDisk::new();
         let machine = Machine::start_with(&disk, |config| {
@@ -42,7 +44,8 @@ impl Cold {
         cold
     }
 
-    /// Sends lines as one pipeline. `_` in a word is a space.
+    /// Sends the lines as one pipeline and returns the replies. An underscore in an argument stands
+    /// for a space.
     fn send(&mut self, lines: &[impl AsRef<str>]) -> Vec<Reply> {
         let words = |line: &str| line.split(' ').map(|it| it.replace('_', " ").into()).collect();
         let requests = lines.iter().map(|line| words(line.as_ref()));
@@ -50,8 +53,9 @@ impl Cold {
         self.client.exchange(&bytes, lines.len())
     }
 
-    /// The last reply, if no page was in memory before. Any thread may load the pages: a script may
-    /// move to its own, and maintenance may be faster than the request.
+    /// Evicts all pages, sends the lines and returns the last reply, asserting that no worker
+    /// waited for the disk. Any other thread may load the pages, because a script may move to its
+    /// own thread and maintenance may get there first.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
         let loaded = self.disk.bytes_loaded();
         let waits = self.disk.cold_reads_of(WORKERS);
@@ -96,7 +100,7 @@ fn workers_never_wait_for_the_disk() {
     }
 }
 
-/// With this budget, single records are read past the page cache, and share a thread.
+/// With a 6 MB memory budget, single-record reads bypass the page cache and share a fetch thread.
 #[test]
 fn many_clients_get_their_own_values_from_shared_fetches() {
     let mut cold = Cold::start();

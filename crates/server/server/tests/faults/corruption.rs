@@ -1,5 +1,5 @@
-//! A corrupt record on the disk: a client that reads it gets an error, a transaction is not half done, and
-//! writing the key again repairs it.
+//! Tests corrupt records on disk: reading one returns an error, a transaction is never partially
+//! applied, and overwriting the key repairs it.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
@@ -7,7 +7,7 @@ use redis::Value;
 
 use crate::machine::{Machine, code, run};
 
-/// Turns over a bit of `value` wherever it stands in the log.
+/// Flips one bit in every occurrence of `value` in the log.
 fn corrupt(disk: &SimDisk, value: &[u8]) {
     let mut found = 0;
     for (path, _) in disk.files() {
@@ -70,7 +70,7 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     let late = 4_102_444_800_000_u64;
     let long = "x".repeat(9000);
     run(&mut client, &format!("HSETEX h PXAT {early} FIELDS 2 a 1 long {long}")).unwrap();
-    // With this name, the deadline is a record of its own.
+    // The long field name forces the field's expiration time into a record of its own.
     run(&mut client, &format!("HSETEX h PXAT {late} FIELDS 1 last{long} 2")).unwrap();
     corrupt(&disk, &[&late.to_be_bytes()[..], b"last"].concat());
     assert_eq!(code(&run(&mut client, "HDEL h a").unwrap_err()), "IOERR");

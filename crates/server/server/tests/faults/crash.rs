@@ -1,8 +1,8 @@
-//! The machine stops in the middle of many clients' writes: whatever was acknowledged is there
-//! afterwards, nothing was applied twice, each value was written by a client.
+//! Crashes the machine while many clients are writing, and checks that every acknowledged write
+//! survives, that none is applied twice, and that every value was written by a client.
 //!
-//! The calls to the disk at which it stops are taken one after the other; which client's write that
-//! hits differs from run to run, as the threads do.
+//! The crash point steps through the disk calls in order. Which client's write it interrupts
+//! depends on thread scheduling, and so varies between runs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,11 +17,13 @@ use crate::machine::{DIRECTORY, Machine, connect, run};
 const CLIENTS: usize = 4;
 const STEPS: u32 = 40;
 
-/// What a client knows: how often each of its counters was raised, acknowledged or at least tried.
+/// A client's record of its own writes: for each counter, the numbers of acknowledged and attempted
+/// increments.
 #[derive(Clone, Debug, Default)]
 struct Known {
     counters: HashMap<String, (i64, i64)>,
-    /// Pairs that were set together: the number last acknowledged, and the last tried.
+    /// The last acknowledged and last attempted values of the two keys that the client sets in one
+    /// transaction.
     pair: (i64, i64),
 }
 
@@ -79,7 +81,8 @@ fn check(image: &SimDisk, known: &[Known], what: &str) {
     store.close().unwrap();
 }
 
-/// Runs the clients; the machine stops at `call`. Returns whether it did.
+/// Runs the clients, crashes the machine at disk call number `call`, and checks recovery. Returns
+/// whether the crash point was reached.
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
     let mut machine = Machine::start(&disk, Durability::Always);
@@ -106,7 +109,7 @@ fn crash_at(call: u64) -> bool {
 fn what_was_acknowledged_survives_a_crash_at_any_call() {
     let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 7 };
     let mut crashes = 0;
-    // The clients make some 350 calls in all, fewer if their commits meet.
+    // The clients cause about 350 disk calls in total, or fewer if their commits are grouped.
     for call in (1..=500).step_by(step) {
         if !crash_at(call) {
             break;

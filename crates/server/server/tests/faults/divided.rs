@@ -1,4 +1,5 @@
-//! Values whose elements share records: after a crash, and on a full disk.
+//! Tests values whose elements are stored in shared records (blocks), after a crash and on a full
+//! disk.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
@@ -7,7 +8,7 @@ use redis::{Connection, Value};
 use crate::full_disk::fill;
 use crate::machine::{Machine, run};
 
-/// Lengths and ranks come from the index, and contents from the records.
+/// Read commands that check both the index (lengths and ranks) and the records (contents).
 const READS: [&str; 12] = [
     "LLEN list",
     "LRANGE list 0 -1",
@@ -27,7 +28,8 @@ fn many(numbers: std::ops::Range<u32>, template: &str) -> String {
     numbers.map(|number| template.replace('#', &number.to_string())).collect()
 }
 
-/// They divide each value, and then split, merge and remove its records.
+/// Returns commands that spread each value over several records, and then split, merge and remove
+/// those records.
 fn writes() -> Vec<String> {
     let long = "x".repeat(300);
     let mut lines = vec![
@@ -91,7 +93,7 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
     }
 }
 
-/// A removal writes the rest of its block, and still must not be refused.
+/// Removing an element rewrites the rest of its block, but must still be allowed on a full disk.
 #[test]
 fn elements_are_removed_on_a_full_disk() {
     let disk = SimDisk::new();

@@ -1,4 +1,5 @@
-//! What `FLUSHALL` asks of the disk. Test fixtures run it after each test.
+//! Tests the disk operations performed by `FLUSHALL`, which should be cheap because test fixtures
+//! often run it after every test.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};

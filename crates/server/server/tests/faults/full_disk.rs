@@ -1,5 +1,5 @@
-//! A full disk: what grows is refused with the reason, reads and deletes go on, and writes resume by
-//! themselves once there is space.
+//! Tests a full disk: writes that add data are rejected with an explanation, reads and deletes keep
+//! working, and writes resume automatically once there is space.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn reads_and_deletes_go_on_and_writes_resume() {
         run(&mut client, "SET kept 1").unwrap();
         let stored = fill(&mut client, 1000);
         assert!(stored > 100, "only {stored} fitted");
-        // A short value may still fit.
+        // Use a long value, because a short one might still fit.
         let long = "x".repeat(50_000);
         assert_eq!(
             code(&run(&mut client, &format!("SET filler:0 {long}")).unwrap_err()),
@@ -40,14 +40,15 @@ fn reads_and_deletes_go_on_and_writes_resume() {
         assert_eq!(run(&mut client, "GET kept").unwrap(), Value::BulkString(b"1".to_vec()));
         assert_eq!(run(&mut client, "DEL filler:1").unwrap(), Value::Int(1));
         assert_eq!(run(&mut client, "EXISTS filler:1 filler:2").unwrap(), Value::Int(1));
-        // A transaction that grows is refused as a whole.
+        // A transaction that adds data is rejected as a whole.
         run(&mut client, "MULTI").unwrap();
         for line in ["DEL kept".to_owned(), format!("SET more {long}")] {
             let queued = Value::SimpleString("QUEUED".to_owned());
             assert_eq!(run(&mut client, &line).unwrap(), queued);
         }
         let refused = run(&mut client, "EXEC").unwrap_err();
-        // Before it is run, if the disk was full a moment ago; otherwise when the log refuses it.
+        // The transaction is aborted before it runs if the disk was recently full. Otherwise it
+        // fails when the log rejects the write.
         assert!(["EXECABORT", "MISCONF"].contains(&code(&refused).as_str()), "{refused}");
         assert!(refused.to_string().contains("MISCONF"), "{refused}");
         assert_eq!(run(&mut client, "EXISTS kept").unwrap(), Value::Int(1));
@@ -58,7 +59,7 @@ fn reads_and_deletes_go_on_and_writes_resume() {
     }
 }
 
-/// Sets a key again and again until there is space for it.
+/// Retries a write until the disk has space for it.
 fn set_in_the_end(client: &mut Connection, line: &str) {
     eventually("writes resume", || {
         run(client, line).inspect_err(|error| assert_eq!(code(error), "MISCONF", "{error}")).is_ok()
@@ -71,7 +72,8 @@ fn info(client: &mut Connection, name: &str) -> String {
     line.unwrap_or_else(|| panic!("{name} is not in {text}")).to_owned()
 }
 
-/// One worker holds the write queue and waits for readers, while the other waits for that queue.
+/// Guards against a deadlock in which one worker holds the write queue and waits for readers while
+/// the other waits for that queue.
 #[test]
 fn clients_of_two_workers_empty_a_full_disk_together() {
     const CLIENTS: u32 = 4;
@@ -95,7 +97,8 @@ fn clients_of_two_workers_empty_a_full_disk_together() {
     });
 }
 
-/// The removals need several times the reserve, and no space is freed while the reader exists.
+/// The deletes of this `FLUSHALL` need several times the reserved disk space, and no space can be
+/// reclaimed while the reader is open.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn flushall_waits_for_a_slow_reader() {
@@ -108,14 +111,14 @@ fn flushall_waits_for_a_slow_reader() {
     fill(&mut client, 100);
     let reader = machine.server().data.store_for_tests().reader();
     let flush = std::thread::spawn(move || run(&mut client, "FLUSHALL"));
-    // Gives the command time to fail.
+    // Wait long enough for `FLUSHALL` to fail if it does not wait for the reader.
     std::thread::sleep(Duration::from_secs(6));
     drop(reader);
     flush.join().unwrap().unwrap();
     assert_eq!(run(&mut machine.client(), "DBSIZE").unwrap(), Value::Int(0));
 }
 
-/// The store has the disk for itself: what is deleted is all that can make space.
+/// The store is the only user of the disk, so deleting data is the only way to free space.
 #[test]
 fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
     for durability in [Durability::Always, Durability::Os] {
@@ -124,7 +127,8 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
         let mut machine = Machine::start(&disk, durability);
         let mut client = machine.client();
         let stored = fill(&mut client, 1000);
-        // A segment that is sealed late may free the space for one more filler.
+        // Retry, because a segment that is sealed late may free enough space for one more filler
+        // key.
         eventually("the disk counts as full", || {
             run(&mut client, &format!("SET long {}", "x".repeat(50_000))).unwrap_err();
             info(&mut client, "aryavarth_disk_full") == "1"
@@ -141,7 +145,7 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
         run(&mut client, "FLUSHALL").unwrap();
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
         set_in_the_end(&mut client, &format!("SET filler:0 {}", "z".repeat(1000)));
-        // Compaction goes on in the background.
+        // Wait for background compaction to reclaim the space.
         eventually("the disk has room", || info(&mut client, "aryavarth_disk_full") == "0");
         machine.stop();
     }

@@ -1,7 +1,8 @@
-//! Everything that Redis allows above `maxmemory` works on a full disk, and can empty it.
+//! Tests that every command that Redis allows above `maxmemory` also works on a full disk, and that
+//! such commands can empty the disk.
 //!
-//! The cases are in `full_disk_commands.txt`. They are compared with the server's table of commands, so
-//! a new command that writes and lacks the flag `denyoom` fails these tests until it has a case.
+//! The cases are listed in `full_disk_commands.txt` and checked against the server's command table.
+//! A new write command without the `denyoom` flag therefore fails these tests until it has a case.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::machine::Machine;
 use crate::small_disk::SmallDisk;
 
 const CASES: &str = include_str!("full_disk_commands.txt");
-/// Number of elements of a collection that is one record, and of one that is stored in blocks.
+/// Collection sizes to test, in elements: one that fits in a single record, and one that is stored
+/// in blocks.
 const SIZES: [usize; 2] = [5, 400];
 const LIBRARY: &str = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
 
@@ -38,7 +40,8 @@ impl Client {
         number
     }
 
-    /// Sends commands in one piece, and returns whether none was refused because of a full disk.
+    /// Sends the commands as one pipeline, and returns `false` if any was rejected because the disk
+    /// is full.
     fn stores(&mut self, lines: &[String]) -> bool {
         let requests: Vec<_> = lines.iter().map(|line| line.split_whitespace().collect()).collect();
         self.0.send_all(&requests).unwrap();
@@ -81,7 +84,7 @@ impl Client {
         self.run("FLUSHALL");
     }
 
-    /// Returns the names and flags of the commands that write, and that Redis allows above `maxmemory`.
+    /// Returns the names and flags of the write commands that Redis allows above `maxmemory`.
     fn allowed_commands(&mut self) -> BTreeMap<String, Vec<String>> {
         let mut found = BTreeMap::new();
         let mut commands = items(self.run("COMMAND"));
@@ -90,7 +93,7 @@ impl Client {
             commands.extend(items(fields.pop().unwrap()));
             let flags: Vec<_> = items(fields.remove(2)).iter().map(text).collect();
             let has = |flag| flags.iter().any(|it| it == flag);
-            // The commands of operators, such as `CLUSTER REPAIR`, do not exist in Redis.
+            // Skip administrative commands such as `CLUSTER REPAIR`, which do not exist in Redis.
             if has("write") && !has("denyoom") && !has("admin") {
                 found.insert(text(&fields[0]), flags);
             }
@@ -127,7 +130,7 @@ impl Client {
         assert!(self.stores(&lines), "the disk is too small");
     }
 
-    /// Returns the value of a key with all its state, and its deadline.
+    /// Returns the serialized value of a key and its expiration time.
     fn state(&mut self, key: &str) -> [Reply; 2] {
         [self.run(&format!("DUMP {key}")), self.run(&format!("PEXPIRETIME {key}"))]
     }
@@ -170,15 +173,16 @@ enum Wrapper {
     Script,
 }
 
-/// Commands that run on the full disk, with a key of their own.
+/// A test case: a sequence of commands that runs on the full disk against a dedicated key.
 struct Trial {
-    /// The key that they must change.
+    /// The key that the commands must modify, or `None` for keyless commands.
     key: Option<String>,
     lines: Vec<String>,
     wrapper: Wrapper,
 }
 
-/// Creates the keys for all cases. Fails if a command has no case.
+/// Creates the keys for all test cases and returns the trials to run. Panics if a command has no
+/// case.
 fn prepare_trials(client: &mut Client) -> Vec<Trial> {
     let commands = client.allowed_commands();
     let mut untried = commands.clone();
@@ -195,7 +199,8 @@ fn prepare_trials(client: &mut Client) -> Vec<Trial> {
             untried.remove(name);
             flags.extend(commands[name].iter().map(String::as_str));
         }
-        // The keyless commands that may be wrapped would remove the data of the other trials.
+        // Keyless commands are not repeated in a transaction or script, because they would remove
+        // the data of the other trials.
         let wrappers = [
             (Wrapper::None, true),
             (Wrapper::Transaction, kind != "-" && !flags.contains(&"no_multi")),
@@ -226,11 +231,12 @@ fn try_all_commands(client: &mut Client) {
     let value = "x".repeat(2000);
     client.fill(0, |number| format!("SET filler:{number} {value}"));
     try_scripts(client);
-    // This copies a value that is larger than the share of the reserve for updates.
+    // Removing the TTL rewrites a value that is larger than the part of the disk reserve set aside
+    // for updates.
     client.run("GETEX long PERSIST");
     let mut fillers = 0..;
     for Trial { key, lines, wrapper } in trials {
-        // Takes what the earlier commands have freed.
+        // Fill any space that the previous commands have freed.
         while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
         let before = key.as_ref().map(|key| client.state(key));
         lines.iter().for_each(|line| client.run_wrapped(line, wrapper));
@@ -241,7 +247,8 @@ fn try_all_commands(client: &mut Client) {
     client.await_space();
 }
 
-/// A script may store something after its first write, or if it has the flag `allow-oom`.
+/// Checks that on a full disk, a script may store data only after its first write or if it has the
+/// `allow-oom` flag.
 fn try_scripts(client: &mut Client) {
     let store = "return redis.call('SET', 'of-script', string.rep('x', 5000))";
     let mut eval =
@@ -253,8 +260,8 @@ fn try_scripts(client: &mut Client) {
     }
 }
 
-/// Fills the volume with one collection, and empties it by commands that remove elements. A producer
-/// tries to add more in the same pipeline.
+/// Fills the volume with one collection, then drains it with commands that remove elements, while a
+/// producer tries to add data in the same pipeline.
 fn drain_collections(client: &mut Client) {
     let value = "x".repeat(200);
     for (add, length, remove) in [
@@ -302,7 +309,8 @@ fn consume_stream(client: &mut Client) {
     client.await_space();
 }
 
-/// The tombstones for these commands would need several times the reserve.
+/// Trims collections that fill the volume with a single command each. Writing tombstones for the
+/// removed elements would need several times the disk reserve.
 fn trim_at_once(client: &mut Client) {
     let value = "x".repeat(300);
     for (add, trim, length, left) in [
@@ -318,8 +326,8 @@ fn trim_at_once(client: &mut Client) {
     }
 }
 
-/// Pending entries are live data, so reading without acknowledging must stop before it has taken the
-/// space for removes.
+/// Checks that reading a stream without acknowledging is rejected before the pending entries, which
+/// are live data, use up the space reserved for deletes.
 fn read_without_acknowledging(client: &mut Client) {
     // Updates may also use the free space that a leader leaves, and whatever the reserve holds beyond
     // its shares. On a small volume, that can be enough for all pending entries of one group.
@@ -382,13 +390,15 @@ fn on_single_server(durability: Durability, megabytes: u64, test: impl Fn(&mut C
     disk.set_capacity(megabytes << 20);
     let machine = Machine::start_with(&disk, |config| {
         config.durability = durability;
-        // As with the default size on a small volume, one segment can hold all data.
+        // Let one segment hold all the data, as happens with the default segment size on a small
+        // volume.
         config.segment_size.0 = 16 << 20;
     });
     test(&mut Client(Connection::at_socket(machine.socket()).unwrap()));
 }
 
-/// Runs a test on the leader of three nodes with equal disks. No replica may stop.
+/// Runs `test` against the leader of three nodes with equally sized disks, and asserts that no
+/// replica stopped.
 fn on_replicated_server(megabytes: u32, test: impl Fn(&mut Client)) {
     with_replicated_server(megabytes, |client, _, _| test(client));
 }

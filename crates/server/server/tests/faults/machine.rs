@@ -1,4 +1,4 @@
-//! A server on a simulated disk, and clients of it.
+//! Helpers for running a server on a simulated disk and connecting clients to it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use redis::{Connection, ErrorKind, RedisError, RedisResult, Value};
 
 use crate::embedded::Embedded;
 
-/// Where the store is on the simulated disk.
+/// The path of the store on the simulated disk.
 pub const DIRECTORY: &str = "/store";
 
-/// A server on a simulated disk; its socket is in a real directory.
+/// An in-process server that stores its data on a simulated disk. Only its Unix socket is on the
+/// real file system.
 pub struct Machine(Embedded);
 
 impl Machine {
@@ -43,7 +44,7 @@ impl Machine {
         self.0.socket()
     }
 
-    /// Ends the server, however well that goes on a broken machine.
+    /// Stops the server, ignoring any error caused by injected faults.
     pub fn stop(&mut self) {
         let _ = self.0.stop();
     }
@@ -60,7 +61,7 @@ pub fn connect(socket: &Path) -> Connection {
     redis::Client::open(url).unwrap().get_connection().unwrap()
 }
 
-/// Runs a command given as one line of words without spaces.
+/// Runs a command given as space-separated arguments.
 pub fn run(client: &mut Connection, line: &str) -> RedisResult<Value> {
     let mut words = line.split(' ');
     let mut command = redis::cmd(words.next().unwrap());
@@ -70,7 +71,8 @@ pub fn run(client: &mut Connection, line: &str) -> RedisResult<Value> {
     command.query(client)
 }
 
-/// The code of an error reply, such as `MISCONF`; panics if it is another kind of error.
+/// Returns the code of an error reply, such as `MISCONF`. Panics if the error is not a server
+/// reply.
 pub fn code(error: &RedisError) -> String {
     let code = error.code().unwrap_or_else(|| panic!("not an error reply: {error:?}"));
     assert_ne!(error.kind(), ErrorKind::Io, "{error}");

@@ -1,8 +1,11 @@
-//! What a server does when the machine fails it: nothing acknowledged is lost, nothing is applied
-//! twice, reads go on, and every answer says what is so.
+//! Fault injection tests, which check how the server handles crashes and full, slow or corrupt
+//! disks. Most of them run the server in-process on a simulated disk.
 //!
-//! These tests are a program of their own. A full disk gets room only when all readers of the
-//! process have left, and other tests hold a reader for seconds.
+//! In every case, no acknowledged write may be lost, no write may be applied twice, reads must keep
+//! working, and every reply must reflect what actually happened.
+//!
+//! These tests are a separate binary because space on a full disk is reclaimed only after all
+//! readers in the process have finished, and other tests hold a reader for several seconds.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Whatever interrupts a replacement of all data, the server has all old data or all new data, and serves clients.
+//! Tests that replacing all data is atomic: after any interruption, the server has either all the
+//! old data or all the new data, and serves clients.
 
 use std::sync::Arc;
 use std::thread;
@@ -11,7 +12,8 @@ use redis::{Connection, Pipeline, RedisResult};
 
 use crate::machine::{Machine, code, run};
 
-/// The commands that build one generation of data. Some keys are in each generation, and some in only one.
+/// Returns the commands that build one generation of the data. Some keys exist in every generation,
+/// and others only in this one.
 fn data(name: &str, strings: usize) -> Pipeline {
     let mut commands = redis::pipe();
     let library =
@@ -25,7 +27,8 @@ fn data(name: &str, strings: usize) -> Pipeline {
     commands
 }
 
-/// What a client sees, once the server has ended its load.
+/// Waits until the server has finished loading, and returns a summary of the data visible to
+/// clients.
 fn contents(machine: &Machine) -> String {
     let mut client = machine.client();
     eventually("the data is loaded", || {
@@ -58,7 +61,7 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
     run(client, "REPLACEDATA COMMIT").map(drop)
 }
 
-/// Waits until the server has no staged key, and clients can remove keys.
+/// Waits until the server has no staged keys left and accepts deletes again.
 fn await_clean(machine: &Machine) {
     let store = machine.server().data.store_for_tests();
     let mut client = machine.client();

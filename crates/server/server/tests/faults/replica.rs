@@ -1,4 +1,5 @@
-//! Whatever fails at a replica, it gets each write of its source once, and needs a snapshot only if it must.
+//! Tests that a replica applies each write of its primary exactly once despite any local failure,
+//! and requests a full resynchronization only when necessary.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
@@ -19,7 +20,8 @@ fn source() -> Embedded {
     Embedded::start(setup.set("repl-backlog-size", "8mb").set("repl-ping-replica-period", 3000))
 }
 
-/// A replica whose store is on a simulated disk. It ends without a check, as that disk may have failed.
+/// A replica whose store is on a simulated disk. Shutdown errors are ignored, because that disk may
+/// have failed.
 struct Replica(Embedded);
 
 impl Replica {
@@ -63,7 +65,8 @@ fn snapshots(source: &Embedded) -> u64 {
     source.client().info("sync_full").parse().unwrap()
 }
 
-/// The disk of a replica that has started on `before`, and crashed at this call while it caught up.
+/// Starts a replica on a copy of `before` and crashes it at disk call number `call` while it
+/// catches up. Returns the crashed disk, or `None` if the replica caught up first.
 fn crashed_at(
     call: u64,
     before: &SimDisk,
@@ -72,7 +75,7 @@ fn crashed_at(
     settings: &[(&str, &str)],
 ) -> Option<SimDisk> {
     let disk = before.crashed_image(CrashPlan::KeepAll);
-    // The source holds the replica's requests back until the crash is set.
+    // Pause the primary, so that replication does not begin until the crash point is set.
     send(source, "CLIENT PAUSE 60000 ALL");
     let replica = Replica::start(&disk, dir, source, settings);
     disk.crash_at(disk.calls() + call);
@@ -81,7 +84,8 @@ fn crashed_at(
     disk.is_crashed().then_some(disk)
 }
 
-/// Whether the store has used sequence numbers after that of its position. The manifest also counts unsynced writes.
+/// Returns whether the store has used sequence numbers beyond that of its saved replication
+/// position. The manifest also accounts for unsynced writes.
 fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
     let store = KvStore::open_with(dir, Options::default().disk(Arc::new(disk))).unwrap();
     let changes = store.keyspace(CHANGES.name, Keyspace::ordered()).unwrap();
@@ -89,8 +93,9 @@ fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
     version.unwrap().unwrap() < store.last_version()
 }
 
-/// Crashes a replica at each call of its disk while it applies `writes`. Returns how often it needed a snapshot,
-/// unless a power failure had left a gap in its sequence numbers.
+/// Crashes a replica at each disk call in turn while it applies `writes`. Returns the number of
+/// full resynchronizations, excluding those needed because a power failure left a gap in the
+/// sequence numbers.
 fn crash_during(writes: &str, durability: &str) -> u64 {
     const READS: &str = "DBSIZE, LLEN list, LLEN long, STRLEN text, SELECT 2, DBSIZE, LLEN list";
     let source = source();
@@ -162,7 +167,7 @@ fn a_replica_that_has_begun_a_flush_does_not_continue_a_history_without_it() {
     }
 }
 
-/// Writes `count` keys of a kilobyte that cannot be compressed.
+/// Writes `count` keys with incompressible 1 kB values.
 fn fill(source: &Embedded, count: usize) {
     let mut requests = Vec::new();
     let mut random = fastrand::Rng::new();
@@ -183,7 +188,7 @@ fn a_replica_resumes_once_its_disk_has_room_again() {
     replica.catch_up(&source);
     disk.fill();
     fill(&source, 500);
-    // It would fit, but must not overtake the others.
+    // These small writes would fit on the full disk, but must not overtake the earlier ones.
     send(&source, "DEL 499, MULTI, INCR 500, DEL 500, EXEC");
     eventually("the disk is full", || replica.info("aryavarth_source_error").contains("MISCONF"));
     disk.set_capacity(1 << 30);
@@ -222,7 +227,8 @@ fn the_old_data_makes_room_for_a_snapshot_only_if_that_fits_then() {
     }
 }
 
-/// A port that leads to `source`. It takes no new connections once the source has begun a snapshot.
+/// Starts a TCP proxy for `source` and returns its port. The proxy accepts no new connections once
+/// the source has started a snapshot.
 fn link_for_one_snapshot(source: &Embedded) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -264,7 +270,7 @@ fn a_replica_that_has_removed_its_data_serves_nothing_after_a_restart() {
         assert!(!error.contains("its snapshot"), "the only snapshot was refused: {error}");
         replica.info("slave_repl_offset") == "0" && replica.info("slave_priority") == "0"
     });
-    // A stop that asks for a save must not wait for the data.
+    // `SHUTDOWN SAVE` must not wait for the new data to arrive.
     let reply = replica.0.client().ask(&["SHUTDOWN", "SAVE"]);
     assert!(reply.is_err(), "{reply:?}");
     drop(replica);

@@ -1,4 +1,5 @@
-//! The machine stops while scripts write: afterwards all effects of a script are there, or none.
+//! Tests that scripts are atomic across crashes: after recovery, either all of a script's writes
+//! are present or none are.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use aryavarth::{Durability, KvStore, Options};
 use crate::machine::{DIRECTORY, Machine};
 
 const STEPS: i64 = 20;
-/// Every third run is so long that it moves to a thread of its own.
+/// A script that writes three keys. Every third run takes long enough to be moved to its own
+/// thread.
 const SCRIPT: &str = "
 redis.call('SET', KEYS[1], ARGV[1])
 if ARGV[1] % 3 == 0 then
@@ -23,7 +25,8 @@ fn number(store: &KvStore, key: &str) -> i64 {
     value.map_or(0, |value| String::from_utf8(value).unwrap().parse().unwrap())
 }
 
-/// Runs scripts; the machine stops at `call`. Returns whether it did.
+/// Runs the scripts, crashes the machine at disk call number `call`, and checks recovery. Returns
+/// whether the crash point was reached.
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
     let mut machine = Machine::start(&disk, Durability::Always);

@@ -1,4 +1,5 @@
-//! After a crash at any call, a search index has exactly the keys that the store has kept.
+//! Tests that after a crash at any disk call, a search index contains exactly the keys that
+//! survived in the store.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
@@ -10,14 +11,15 @@ use crate::machine::{Machine, run};
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const TAGS: [&str; 2] = ["old", "new"];
 
-/// The store does not sync, so only a checkpoint keeps it from falling behind the index.
+/// Starts a server that does not sync its writes, so that only a checkpoint keeps the store from
+/// falling behind the search index.
 fn start(disk: &SimDisk) -> Machine {
     Machine::start_with(disk, |config| {
         (config.durability, config.search_buffer_size) = (Durability::Os, Bytes(1 << 10));
     })
 }
 
-/// For each tag, the keys that a search finds, and those that have it.
+/// Returns, for each tag, the keys that a search finds and the keys that actually have the tag.
 fn found_and_stored(client: &mut Connection) -> [[Vec<&'static str>; 2]; 2] {
     let mut text = |line: String| format!("{:?}", run(client, &line).unwrap());
     TAGS.map(|tag| {

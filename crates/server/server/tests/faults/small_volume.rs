@@ -1,4 +1,4 @@
-//! A cache on a small volume refuses no write.
+//! Tests that a server used as a cache never rejects writes on a small volume.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
@@ -10,7 +10,8 @@ use crate::machine::Machine;
 const VOLUME: u64 = 32 << 20;
 const LENGTH: u64 = 50_000;
 
-/// Writes three times what the volume holds. Returns the part of it that the keys take, in percent.
+/// Writes three times the volume's capacity, and returns the percentage of the volume occupied by
+/// the remaining keys.
 fn fill(maxmemory: u64, policy: EvictionPolicy) -> u64 {
     let disk = SimDisk::new();
     disk.set_capacity(VOLUME);

@@ -1,5 +1,5 @@
-//! A sync that fails: those who waited for it learn that the outcome is unknown, those who come later
-//! that no writes are taken; reads go on.
+//! Tests failed disk syncs. Clients that were waiting for the sync are told that the outcome is
+//! unknown, later writes are rejected, and reads keep working.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CallKind, FailedSync, Fault, SimDisk};
@@ -62,7 +62,7 @@ fn replies_behind_a_failed_write_are_errors_and_those_of_others_are_not() {
     let replies = raw(&machine, &packed, 5);
     assert_eq!(replies[0], "$1\r\n1\r\n");
     assert!(replies[1].starts_with("-UNKNOWN "), "{replies:?}");
-    // It had seen what may never have been.
+    // The second `GET` also fails, because it observed a write that may never have become durable.
     assert!(replies[2].starts_with("-UNKNOWN "), "{replies:?}");
     assert_eq!(replies[3..], ["$-1\r\n", "+PONG\r\n"]);
 }
@@ -73,16 +73,17 @@ fn with_an_interval_a_failed_sync_fences_too() {
     let interval = std::time::Duration::from_millis(1);
     let machine = Machine::start(&disk, Durability::Interval(interval));
     let mut client = machine.client();
-    // The first write makes a segment, with syncs of its own.
+    // Do one write before injecting the fault, because the first write creates a segment, which
+    // performs extra syncs.
     run(&mut client, "SET a 0").unwrap();
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
-    // The sync of the write before may be the one that fails.
+    // Retry until a write is rejected, because the sync that fails may belong to an earlier write.
     let refused = eventually_some("a sync fails", || run(&mut client, "SET a 1").err());
     assert_eq!(code(&refused), "READONLY");
     assert!(matches!(run(&mut client, "GET a").unwrap(), Value::BulkString(_)));
 }
 
-/// Sends bytes and reads so many replies, as they came.
+/// Sends raw bytes and returns the given number of replies in their wire format.
 fn raw(machine: &Machine, request: &[u8], replies: usize) -> Vec<String> {
     use std::io::{BufRead, BufReader, Read, Write};
     let mut socket = std::os::unix::net::UnixStream::connect(machine.socket()).unwrap();

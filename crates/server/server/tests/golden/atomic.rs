@@ -1,4 +1,5 @@
-//! A command that reads several keys sees them at one moment, while others write.
+//! Tests that a command that reads several keys sees a consistent snapshot of them during
+//! concurrent writes.
 
 use aryavarth_testkit::{Connection, Reply};
 
@@ -15,7 +16,7 @@ fn host(durability: &str) -> Host {
     host
 }
 
-/// Has `read` called again and again while another client gives two keys the same new value.
+/// Calls `read` repeatedly while another client keeps setting two keys to the same new value.
 fn while_both_change(
     durability: &str,
     rounds: u32,
@@ -25,7 +26,8 @@ fn while_both_change(
     let mut host = host(durability);
     let socket = host.socket();
     let mut reader = Connection::at_socket(&socket).unwrap();
-    // Connections go to the workers in turn.
+    // Connections are assigned to workers round-robin, so the writer and the reader use different
+    // workers.
     let writer = std::thread::spawn(move || {
         let mut writer = Connection::at_socket(&socket).unwrap();
         for round in 0..rounds {
@@ -41,11 +43,12 @@ fn while_both_change(
     host.stop();
 }
 
-/// Keys that a transaction writes.
+/// Number of keys that each transaction writes.
 const KEYS: usize = 32;
 
-/// Has one client write all keys in a transaction, again and again, while another reads them one by one in a
-/// pipeline. A client that has seen the new value of one key sees that of all others from then on.
+/// Has one client repeatedly write all keys in a transaction while another reads them one at a time
+/// in a pipeline. Once the reader has seen the new value of one key, it must not see an older value
+/// of any other.
 fn reads_in_a_row(mut host: Host, rounds: u64) {
     let socket = host.socket();
     let mut reader = Connection::at_socket(&socket).unwrap();
@@ -106,7 +109,8 @@ fn reads_in_a_row_see_whole_transactions_of_a_cluster() {
     reads_in_a_row(host, 1_000);
 }
 
-/// One of two keys is there at any time, and the client's own.
+/// `DBSIZE` must always be 2: the reader's own key, plus a key that is being renamed back and
+/// forth.
 #[test]
 fn dbsize_counts_whole_transactions() {
     let mut host = host("always");
@@ -150,7 +154,7 @@ fn mget_sees_one_moment() {
 fn long_combinations_see_one_moment() {
     for durability in ["os", "always"] {
         while_both_change(durability, 60, 1 << 20, |reader| {
-            // Again and again, so that there is time to be interrupted.
+            // Repeat each operand, so that the command runs long enough to overlap with a write.
             let mut request: Vec<&[u8]> = vec![b"BITOP", b"XOR", b"d"];
             request.extend([b"a".as_slice(); 5]);
             request.extend([b"b".as_slice(); 5]);

@@ -1,4 +1,5 @@
-//! `docs/compatibility.md`: the commands of Redis and Valkey beside ours. `UPDATE=1` writes the page.
+//! Checks that `docs/compatibility.md`, which compares this server's commands with those of Redis
+//! and Valkey, is up to date. `UPDATE=1` regenerates the page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,19 +31,19 @@ to both Aryavarth and a real server, though not to every release. *Script* means
 
 #[derive(Default)]
 struct Syntax {
-    /// `None` for the command of a module.
+    /// The command's arity, or `None` for a command of a Redis module.
     arity: Option<i64>,
     keywords: BTreeSet<String>,
 }
 
-/// By names such as `get` and `config|get`.
+/// The syntax of each command, keyed by a name such as `get` or `config|get`.
 type Commands = BTreeMap<String, Syntax>;
 
 fn path(below_tests: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(below_tests)
 }
 
-/// The lines of a file, without empty ones and remarks.
+/// Returns the lines of a file, skipping blank lines and comments.
 fn lines(file: &Path) -> Vec<String> {
     let text = fs::read_to_string(file).unwrap();
     text.lines().filter(|it| !it.is_empty() && !it.starts_with('#')).map(str::to_owned).collect()
@@ -110,7 +111,8 @@ fn own_commands() -> Commands {
     commands
 }
 
-/// The known differences by command. A row is `name name …: note`.
+/// Returns the notes on known differences, keyed by command. Each line of the source file has the
+/// form `name name …: note`.
 fn differences(own: &Commands) -> BTreeMap<String, String> {
     let mut notes = BTreeMap::new();
     for line in lines(&path("redis/differences.txt")) {
@@ -126,7 +128,8 @@ fn differences(own: &Commands) -> BTreeMap<String, String> {
     notes
 }
 
-/// The commands and subcommands with which these requests begin. A word may be a choice: `A|B`.
+/// Returns the names of the commands and subcommands used by the requests. An argument may list
+/// alternatives, as in `A|B`.
 fn named<'l>(requests: impl Iterator<Item = &'l str>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for request in requests.map(str::to_lowercase) {
@@ -141,7 +144,8 @@ fn named<'l>(requests: impl Iterator<Item = &'l str>) -> BTreeSet<String> {
     names
 }
 
-/// What `compare.py` and the lifecycle test send to real servers.
+/// Returns the commands that `compare.py` and the lifecycle test also send to real Redis or Valkey
+/// servers.
 fn compared() -> BTreeSet<String> {
     let random = lines(&path("redis/commands.txt"));
     let lifecycle = lines(&path("../../../../tests/lifecycle/src/commands.txt"));
@@ -157,7 +161,8 @@ fn scripted() -> BTreeSet<String> {
     named(lines.iter().filter_map(|line| line.strip_prefix("> ")))
 }
 
-/// How our syntax falls short of that of a peer.
+/// Describes how this server's syntax for a command falls short of the peer's: missing keywords or
+/// a different arity.
 fn shortcomings(own: &Syntax, peer: &Syntax) -> Vec<String> {
     let missing: Vec<_> =
         peer.keywords.difference(&own.keywords).map(|it| format!("`{it}`")).collect();

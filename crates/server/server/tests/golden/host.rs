@@ -1,4 +1,4 @@
-//! The server that a script talks to, in this process.
+//! The in-process server that a golden script runs against.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
 use crate::embedded::Embedded;
 use crate::test_disk::TestDisk;
 
-/// A directory and, once something is asked of it, a server on it.
+/// A data directory and an in-process server, which is started on first use.
 pub struct Host {
     embedded: Embedded,
     start: Start,
@@ -22,7 +22,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Nothing yet.
+    /// Creates the data directory without starting the server.
     pub fn new() -> Host {
         let setup = TestServer::new().set("durability", "os");
         let directory = setup.path().display().to_string();
@@ -33,17 +33,18 @@ impl Host {
         }
     }
 
-    /// Changes a setting of the server to be started.
+    /// Changes a setting of the server, which must not be running yet.
     pub fn set(&mut self, name: &str, value: &str) {
         assert!(self.embedded.running().is_none(), "!config {name} comes after the first command");
         let value = value.replace("{dir}", &self.embedded.path().display().to_string());
         self.embedded.configure(name, value);
     }
 
-    /// Has the server be a node; with a number of shards, one that founds a cluster.
+    /// Configures the server as a cluster node. If `shards` is given, the node bootstraps a cluster
+    /// with that many shards.
     pub fn cluster(&mut self, shards: Option<u16>) {
         self.set("cluster", "yes");
-        // The maximum, so that a pause of the machine ends no lease.
+        // Use the maximum timeout, so that a pause of the test machine does not let a lease expire.
         self.set("cluster-timeout", "10s");
         self.set("peer-address", &format!("127.0.0.1:{}", free_port("127.0.0.1")));
         self.set("announce-address", "node-1.example:7001");
@@ -54,12 +55,13 @@ impl Host {
         }
     }
 
-    /// Where the server listens. It is started if it is not running.
+    /// Returns the path of the server's Unix socket, starting the server if it is not running.
     pub fn socket(&mut self) -> PathBuf {
         if self.embedded.running().is_none() {
             let start = |config: Config, sources: &Sources| match config.cluster {
                 Switch::No => start_node_on(self.disk.clone(), config, sources, Start::Resume),
-                // A node takes its time from the cluster.
+                // A cluster node does not use the test disk's clock, because it takes its time from
+                // the cluster.
                 Switch::Yes => start_node(config, sources, self.start.clone()),
             };
             self.embedded
@@ -72,7 +74,8 @@ impl Host {
         self.embedded.socket().to_owned()
     }
 
-    /// Lets time pass, for keys and for background work.
+    /// Advances the clock used for key expiration by `span`, and sleeps equally long so that
+    /// background work can run.
     pub fn sleep(&self, span: Duration) {
         if let Some(running) = self.embedded.running() {
             eventually("all deadlines are known", || !running.server().notifier.awaits_scan());
@@ -81,14 +84,14 @@ impl Host {
         std::thread::sleep(span);
     }
 
-    /// The clients whose commands wait for keys.
+    /// Returns the IDs of the clients that are blocked on keys.
     pub fn blocked(&self) -> Vec<ClientId> {
         let Some(running) = self.embedded.running() else { return Vec::new() };
         let clients = running.server().clients.all();
         clients.iter().filter(|it| it.is_blocked()).map(|it| it.id()).collect()
     }
 
-    /// Waits until a client that is not one of `blocked` waits for a key.
+    /// Waits until a client that is not listed in `blocked` blocks on a key.
     pub fn await_other_than(&self, blocked: &[ClientId]) {
         eventually("the command waits for a key", || {
             self.blocked().iter().any(|it| !blocked.contains(it))
@@ -100,13 +103,13 @@ impl Host {
         eventually("BGSAVE finishes", || !self.embedded.server().checkpoints.is_under_way());
     }
 
-    /// Ends the server as an operator would.
+    /// Shuts the server down gracefully.
     pub fn stop(&mut self) {
         self.embedded.stop().unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
-/// Waits until a node that is alone in its cluster leads all shards, and knows it.
+/// Waits until the only node of a cluster leads all shards and its cluster view reflects that.
 fn await_leaders(server: &Server) {
     let cluster = server.cluster.as_ref().unwrap();
     let leads_all = || {

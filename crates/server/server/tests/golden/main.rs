@@ -1,5 +1,5 @@
-//! Golden scripts: `tests/scripts/*.txt` hold commands and the replies to them, as `redis-cli` shows
-//! them.
+//! Golden tests. Each script in `tests/scripts/*.txt` contains commands and their expected replies,
+//! formatted as `redis-cli` prints them.
 //!
 //! ```text
 //! # A remark.
@@ -12,8 +12,9 @@
 //! (integer) <98..100>
 //! ```
 //!
-//! Each script has a server of its own. What changes from run to run is matched rather than compared:
-//! `<98..100>` is a whole number in that range, `<any>` any text, `<lines>` any lines. Directives:
+//! Each script runs against its own server. Output that varies between runs is matched with
+//! placeholders: `<98..100>` matches an integer in that range, `<any>` matches any text, and
+//! `<lines>` matches any lines. Scripts can also use these directives:
 //!
 //! ```text
 //! !config NAME VALUE             before the first command; {dir} is the server's directory
@@ -29,8 +30,9 @@
 //! !close                         closes the connection
 //! ```
 //!
-//! `UPDATE=1 cargo test -p aryavarth-server --test golden` writes what is answered now into the
-//! scripts: review the difference. `ONLY=name` runs the scripts whose names hold that.
+//! `UPDATE=1 cargo test -p aryavarth-server --test golden` rewrites the scripts with the current
+//! replies, so review the diff afterwards. `ONLY=name` runs only the scripts whose names contain
+//! `name`.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -45,7 +47,8 @@ mod test_disk;
 
 use std::path::Path;
 
-/// The servers run in this process, and measure memory as the program does.
+/// The counting allocator of the server binary, installed here so that the in-process servers
+/// measure memory in the same way.
 #[global_allocator]
 static ALLOCATOR: aryavarth_base::heap::CountingAllocator = aryavarth_base::heap::CountingAllocator;
 

@@ -1,4 +1,4 @@
-//! A script on its way: its lines, one by one, and what they get.
+//! Executes a golden script line by line and collects the output of each line.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,11 +8,12 @@ use aryavarth_testkit::{Connection, Reply, TIMEOUT, poll, request};
 
 use crate::host::Host;
 
-/// The connection that a script begins with.
+/// The name of the connection that a script uses until it switches to another one.
 const FIRST: &str = "";
-/// After this pause, `!raw` expects no more bytes.
+/// How long the connection must be silent before `!raw` stops reading.
 const QUIET: Duration = Duration::from_millis(250);
-/// Commands at the limits of sizes work for seconds, even on an idle machine.
+/// How long to wait for a reply. Commands that test size limits take seconds even on an idle
+/// machine.
 const REPLY_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
 struct Session {
@@ -21,7 +22,7 @@ struct Session {
     current: String,
 }
 
-/// The script with the replies it gets now.
+/// Runs a script and returns its text with the actual replies filled in.
 pub fn run(script: &str) -> String {
     let mut session =
         Session { host: Host::new(), clients: HashMap::new(), current: FIRST.to_owned() };
@@ -32,7 +33,8 @@ pub fn run(script: &str) -> String {
 }
 
 impl Session {
-    /// What a line prints. Waits for the expected output where a slow server may be late with it.
+    /// Executes one script line and returns its output. For `!raw` and `~>` lines, it waits for the
+    /// expected output, which a slow server may produce late.
     fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
         let merge = |actual: String| merged(expected, &actual.lines().collect::<Vec<_>>());
         if let Some(bytes) = line.strip_prefix("!raw ") {
@@ -44,7 +46,8 @@ impl Session {
         found.unwrap_or_else(|| merge(self.perform(line)))
     }
 
-    /// At least this number of lines, and then all bytes up to a pause.
+    /// Reads at least `lines` lines of raw output, and then continues until the connection goes
+    /// quiet.
     fn receive_raw(&mut self, lines: usize) -> String {
         let mut received = Vec::new();
         let end = poll(TIMEOUT, || {
@@ -55,7 +58,7 @@ impl Session {
         show::raw(&received) + if end == Some(Reply::Closed) { "(closed)\n" } else { "" }
     }
 
-    /// What a line that is no reply prints.
+    /// Executes a command or directive once and returns its output.
     fn perform(&mut self, line: &str) -> String {
         if let Some(name) = line.strip_prefix('@') {
             self.current = name.to_owned();
@@ -95,7 +98,8 @@ impl Session {
         String::new()
     }
 
-    /// If the connection is closed, the next reply says so.
+    /// Sends bytes on the current connection. Errors are ignored, because the next read reports a
+    /// closed connection.
     fn send(&mut self, bytes: &[u8]) {
         let _ = self.client().send_bytes(bytes);
     }

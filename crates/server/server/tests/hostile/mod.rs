@@ -1,5 +1,5 @@
-//! Clients that mean no good, or know no better: what they can make the server keep is bounded, what
-//! they cannot have is refused in words, and others do not notice.
+//! Tests with malicious or misbehaving clients. The memory they can tie up must be bounded,
+//! disallowed requests must be rejected with a clear error, and other clients must be unaffected.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -16,7 +16,7 @@ use aryavarth_types::types::ValueType;
 
 use crate::embedded::Embedded;
 
-// --- a server and its clients ---
+// --- Test server and client helpers ---
 
 struct Host {
     embedded: Embedded,
@@ -41,19 +41,20 @@ impl Host {
         Client { stream: self.embedded.stream() }
     }
 
-    /// For requests that take seconds even on an idle machine.
+    /// Returns a client with a long read timeout, for requests that take seconds even on an idle
+    /// machine.
     fn patient_client(&self) -> Client {
         let client = self.client();
         client.stream.set_read_timeout(Some(5 * TIMEOUT)).unwrap();
         client
     }
 
-    /// Waits until something is so.
+    /// Waits until the predicate `is_so` holds for the server.
     fn wait_until(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
         eventually(what, || is_so(self.server()));
     }
 
-    /// Somebody else is served as if nothing were the matter.
+    /// Asserts that a new, well-behaved client is served promptly.
     fn assert_undisturbed(&self) {
         let begun = Instant::now();
         let mut client = self.client();
@@ -77,13 +78,13 @@ impl Client {
         bytes
     }
 
-    /// Sends bytes and reads so many.
+    /// Sends `bytes` and reads exactly `length` bytes of the response.
     fn ask(&mut self, bytes: &[u8], length: usize) -> String {
         self.send(bytes);
         String::from_utf8(self.read(length)).unwrap()
     }
 
-    /// What comes until the server closes the connection.
+    /// Reads and returns everything until the server closes the connection.
     fn rest(&mut self) -> String {
         let mut bytes = Vec::new();
         match self.stream.read_to_end(&mut bytes) {
@@ -93,7 +94,8 @@ impl Client {
         String::from_utf8(bytes).unwrap()
     }
 
-    /// Sends the same again and again until that is not taken for a second.
+    /// Sends `bytes` repeatedly until a write fails or blocks for a second, and returns the error
+    /// kind.
     fn send_for_ever(&mut self, bytes: &[u8]) -> ErrorKind {
         self.stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
         loop {
@@ -114,16 +116,17 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-// --- values ---
+// --- Malformed and large values ---
 
 #[test]
 fn a_malformed_stored_value_is_not_restored() {
     let host = Host::start(&[]);
     let mut client = host.client();
     let refused = "-ERR Bad data format\r\n";
-    // The list has one item less than it states.
+    // This list payload contains one item fewer than its header claims.
     let list = sealed::seal_value(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
-    // A root would give a client the elements of another key.
+    // Restoring a forged root record of a large collection would give the client access to another
+    // key's elements.
     let root = sealed::seal_value(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
     for payload in [list, root] {
         let restore = request(&[b"RESTORE", b"ab", b"0", &payload]);
@@ -152,7 +155,7 @@ fn a_value_is_read_once_however_often_its_key_is_given() {
     assert!((1..20).contains(&times_read), "{times_read}");
 }
 
-// --- unread replies ---
+// --- Clients that do not read their replies ---
 
 #[test]
 fn who_never_reads_is_no_longer_read_from() {
@@ -192,7 +195,7 @@ fn who_reads_after_all_gets_everything() {
     sender.join().unwrap();
 }
 
-/// Many clients write a whole pipeline before they read.
+/// Many client libraries send a whole pipeline before they read any reply.
 #[test]
 fn a_long_pipeline_is_answered_though_the_client_reads_only_at_its_end() {
     let host = Host::start(&[]);
@@ -207,10 +210,12 @@ fn a_long_pipeline_is_answered_though_the_client_reads_only_at_its_end() {
     }
 }
 
-/// A test of the worker shows in simulated time that a slow reader stays.
+/// The opposite case, that a slow reader stays connected, is covered in simulated time by a unit
+/// test of the worker.
 #[test]
 fn who_takes_nothing_for_too_long_is_closed() {
-    // The requests wait before the soft limit is reached: that alone closes no connection.
+    // Backpressure pauses the requests before the soft limit is reached, so that limit alone would
+    // never close the connection.
     let host = Host::start(&[("client-output-buffer-limit", "normal 4mb 3mb 1")]);
     let mut silent = host.client();
     silent.send(&request(&[b"SET", b"large", &[b'x'; 64 << 10]]));
@@ -224,7 +229,7 @@ fn who_takes_nothing_for_too_long_is_closed() {
     assert!(figures.contains("client_output_buffer_limit_disconnections:1\r\n"), "{figures}");
 }
 
-// --- unread messages ---
+// --- Subscribers that do not read their messages ---
 
 #[test]
 fn a_subscriber_that_reads_nothing_is_closed_and_the_others_get_everything() {
@@ -241,7 +246,8 @@ fn a_subscriber_that_reads_nothing_is_closed_and_the_others_get_everything() {
     let silent = subscribe();
     let mut readers: Vec<Client> = (0..SUBSCRIBERS).map(|_| subscribe()).collect();
     let mut publisher = host.client();
-    // The others keep up, so none of them comes near the limit.
+    // Publish in small rounds, so that the reading subscribers keep up and stay well below the
+    // limit.
     for round in 0..40 {
         let messages = (0..16).map(|number| format!("{:08}", 16 * round + number).repeat(1 << 10));
         let messages: Vec<String> = messages.collect();
@@ -269,7 +275,7 @@ fn names_of_channels_count_towards_the_memory_of_clients() {
     let mut client = host.client();
     for number in 0..1000 {
         let name = format!("{number:08}").repeat(1 << 13);
-        // The server may close the connection meanwhile.
+        // The server may close the connection at any point in this loop.
         if client.stream.write_all(&request(&[b"SUBSCRIBE", name.as_bytes()])).is_err() {
             break;
         }
@@ -323,7 +329,7 @@ fn figures_may_be_asked_for_behind_writes() {
     }
 }
 
-// --- requests that are not whole ---
+// --- Incomplete and oversized requests ---
 
 #[test]
 fn half_a_request_is_none() {
@@ -384,7 +390,7 @@ fn what_is_too_much_is_refused_when_it_is_announced() {
         assert_eq!(said, format!("-ERR Protocol error: {refusal}\r\n"), "{}", bytes.escape_ascii());
     }
     let mut client = host.client();
-    // It may be refused before all of it is sent.
+    // Ignore write errors, because the server may reject the request before all of it is sent.
     let _ = client.stream.write_all(&[b'x'; (64 << 10) + 1]);
     assert_eq!(client.rest(), "-ERR Protocol error: too big inline request\r\n");
     host.assert_undisturbed();
@@ -419,7 +425,7 @@ fn requests_beyond_the_query_buffer_limit_end_the_connection() {
     host.assert_undisturbed();
 }
 
-// --- many, and silent ones ---
+// --- Many clients and idle clients ---
 
 #[test]
 fn one_client_too_many_is_refused_with_the_reason() {
@@ -441,7 +447,7 @@ fn two_thousand_idle_clients_take_no_buffers() {
     let mut clients: Vec<Client> = Vec::new();
     for number in 0..2000 {
         clients.push(host.client());
-        // No more at once than wait in line.
+        // Let the server catch up periodically, so that the listen backlog does not overflow.
         if number % 100 == 0 {
             host.wait_until("them", |server| server.clients.count() > number);
         }
@@ -463,7 +469,7 @@ fn who_does_not_log_in_is_closed() {
     let host = Host::start(&[("requirepass", "secret")]);
     let mut known = host.client();
     assert_eq!(known.ask(b"AUTH secret\r\n", 5), "+OK\r\n");
-    // A stranger may announce nothing large.
+    // An unauthenticated client may not declare a large bulk length.
     let mut greedy = host.client();
     greedy.send(b"*1\r\n$16385\r\n");
     assert_eq!(greedy.rest(), "-ERR Protocol error: unauthenticated bulk length\r\n");
@@ -484,7 +490,7 @@ fn a_delayed_login_does_not_extend_the_time_to_log_in() {
     let mut known = host.client();
     assert_eq!(known.ask(b"AUTH secret\r\n", 5), "+OK\r\n");
     let mut guesser = host.client();
-    // Their delays add up to half an hour.
+    // The throttling delays for these failed logins add up to half an hour.
     guesser.send(&b"AUTH guess\r\n".repeat(2000));
     assert_eq!(guesser.read(10), b"-WRONGPASS");
     assert_eq!(known.ask(b"CONFIG SET auth-timeout 100ms\r\n", 5), "+OK\r\n");
@@ -499,7 +505,8 @@ fn statistics_keep_no_long_text_of_a_client() {
         let script = "error({err = string.rep('X', ARGV[1]) .. ' why'})";
         client.ask(&["EVAL", script, "0", length]).unwrap();
     }
-    // `SLOWLOG` and the log copy the name of the user.
+    // An overlong user name must be rejected, because `SLOWLOG` and the server log keep copies of
+    // it.
     client.ask(&["ACL", "SETUSER", &"u".repeat(1025)]).unwrap();
     assert_eq!(host.server().acl.names().len(), 1);
     let errors = Vec::from_iter(host.server().stats.errors());
@@ -520,7 +527,7 @@ fn names_are_bounded_and_so_is_what_is_copied_of_them() {
         assert_eq!(client.ask(&request(command), refusal.len()), refusal);
     }
     assert_eq!(client.ask(&request(&[b"CLIENT", b"SETNAME", &long[1..]]), 5), "+OK\r\n");
-    // `ACL LOG` keeps the client's line with each denied command.
+    // `ACL LOG` stores a description of the client with each denied command.
     assert_eq!(
         client.ask(b"ACL SETUSER joe on nopass +ping +acl|log\r\nAUTH joe x\r\n", 10),
         "+OK\r\n+OK\r\n"
@@ -542,9 +549,9 @@ fn watched_keys_cost_time_and_memory_by_their_number_only() {
     let keys: Vec<Vec<u8>> = (0..100_000).map(|key| format!("key:{key}").into_bytes()).collect();
     let words = std::iter::once(&b"WATCH"[..]).chain(keys.iter().map(Vec::as_slice));
     let watch = request(&words.collect::<Vec<_>>());
-    // A search through all keys for each one would take so long that no reply arrives.
+    // This would time out if the server searched all watched keys linearly for each new one.
     client.ask(&watch, 5);
-    // The same keys again: each has to be looked up.
+    // Watch the same keys again, which requires a lookup for each of them.
     client.ask(&watch, 5);
     host.wait_until("their memory", |server| server.data.memory().total() > 100_000 * 100);
     assert_eq!(client.ask(b"UNWATCH\r\n", 5), "+OK\r\n");
@@ -559,7 +566,7 @@ fn watched_keys_are_bounded_as_queries_are() {
     let watch =
         |number: u32| request(&[b"WATCH", &[&number.to_le_bytes()[..], &[b'k'; 50_000]].concat()]);
     let all: Vec<u8> = (0..40).flat_map(watch).collect();
-    // It may be closed before all is sent.
+    // Ignore write errors, because the server may close the connection before everything is sent.
     let _ = client.stream.write_all(&all);
     let answers = client.rest();
     assert!(answers.len() / 5 < 25, "it is closed before it watches all");
@@ -599,16 +606,17 @@ fn trying_passwords_gets_slower_and_the_right_one_still_works() {
     for _ in 0..10 {
         assert_eq!(client.ask(b"AUTH guess\r\n", wrong.len()), wrong);
     }
-    // Delays of 10 ms, 20 ms and so on, from the fourth attempt on.
+    // From the fourth attempt on, failed logins are delayed by 10 ms, then 20 ms, and so on.
     assert!(begun.elapsed() >= Duration::from_millis(1200), "{:?}", begun.elapsed());
-    // A new connection is delayed, too.
+    // Reconnecting does not avoid the login delay.
     let begun = Instant::now();
     assert_eq!(host.client().ask(b"AUTH guess\r\n", wrong.len()), wrong);
     assert!(begun.elapsed() >= Duration::from_millis(900), "{:?}", begun.elapsed());
     assert_eq!(host.client().ask(b"AUTH secret\r\n", 5), "+OK\r\n");
 }
 
-/// A TLS greeting on the plain port, with a command in the session id, which a web page can choose.
+/// Sends a TLS `ClientHello` to the plaintext port with a command embedded in the session ID, which
+/// a malicious web page can control.
 #[test]
 fn binary_data_is_no_command() {
     let host = Host::start(&[]);
@@ -635,7 +643,8 @@ fn a_condition_reveals_no_value_that_a_user_may_not_read() {
     assert_eq!(client.ask(b"DELEX k\r\n", 4), ":1\r\n");
 }
 
-/// Reading the set a thousand times would take minutes.
+/// A large set must be read only once per command, because reading it a thousand times would take
+/// minutes.
 #[test]
 fn a_large_value_whose_key_repeats_is_read_once() {
     let host = Host::start(&[]);
@@ -645,7 +654,7 @@ fn a_large_value_whose_key_repeats_is_read_once() {
     let add = [&b"SADD"[..], b"set"].into_iter().chain(members.iter().map(Vec::as_slice));
     let added = client.ask(&request(&add.collect::<Vec<_>>()), 8);
     assert_eq!(added, ":20000\r\n");
-    // To read the set each time would take so long that no reply arrives.
+    // This would time out if the set were read once for each occurrence of its key.
     let unite = [&b"SUNIONSTORE"[..], b"union"].into_iter().chain(vec![&b"set"[..]; 100_000]);
     let united = client.ask(&request(&unite.collect::<Vec<_>>()), 8);
     assert_eq!(united, ":20000\r\n");

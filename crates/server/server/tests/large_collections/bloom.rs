@@ -1,9 +1,10 @@
-//! A large Bloom filter is stored in chunks.
+//! Tests large Bloom filters, which are stored in chunks.
 
 use super::Test;
 use super::step::Step;
 
-/// The number of records that the store has ever written, and their bytes on disk. Restarts the server.
+/// Returns the total number of records ever written and the size of the log in bytes. Restarts the
+/// server to read them.
 fn written(test: &mut Test) -> (u64, u64) {
     test.stop();
     let store = aryavarth::KvStore::open(test.server.store()).unwrap();
@@ -18,7 +19,7 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
     let mut test = Test::new("os");
     test.run(&[Step::ok("BF.RESERVE filter 0.01 73000000".to_owned())], "an empty filter");
     assert!(written(&mut test).1 < 10_000);
-    // Each byte gets one bit, so that all chunks are stored.
+    // Set one bit in every byte of the filter, so that all of its chunks are stored.
     let piece = "@".repeat(4_000_000);
     for end in (1..=25).map(|number| number * piece.len()) {
         test.run(&[Step::ok(format!("BF.LOADCHUNK filter {} {piece}", end + 1))], "its bits");
@@ -27,7 +28,8 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
     assert!(before.1 > 100_000_000);
     test.run(&[1, 0].map(|is_new| Step::integer("BF.ADD filter item".to_owned(), is_new)), "added");
     let after = written(&mut test);
-    // A chunk for each of 8 bits, the root and the owner.
+    // At most 10 records are expected: one chunk for each of the item's 8 bits, plus the root and
+    // owner records.
     let records = after.0 - before.0;
     let bytes = after.1 - before.1;
     assert!((3..=10).contains(&records) && bytes < 6000, "{records} records, {bytes} bytes");

@@ -1,5 +1,5 @@
-//! The same models while no page is in memory. Each request then misses records, is taken back, and runs
-//! again: alone, in pipelines, in transactions and in scripts.
+//! Runs the model-based tests with no pages in memory, so that requests miss records, are rolled
+//! back, and are retried. Commands run individually, in pipelines, in transactions and in scripts.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::embedded::Embedded;
 use crate::large_collections::step::Step;
 use crate::large_collections::{Test, check};
 
-/// Runs the commands in its arguments. Each begins with the number of its words.
+/// A script that runs the commands passed in `ARGV`, each preceded by its argument count.
 const SCRIPT: &str = "local replies, at = {}, 1
     while at <= #ARGV do
         local last = at + tonumber(ARGV[at])

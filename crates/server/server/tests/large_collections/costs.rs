@@ -1,4 +1,5 @@
-//! A small change appends little to the log, whatever the type and the size of the value.
+//! Tests that a small update appends little to the log, regardless of the type and size of the
+//! value.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +7,10 @@ use aryavarth_testkit::{Connection, Reply, TestServer};
 
 use crate::cost_table::{MAX_BYTES, Section, Subject, TABLE, execute, sections};
 
-/// Measured operations of each row and size.
+/// Number of operations measured for each row of the cost table and each value size.
 const OPERATIONS: u64 = 32;
 
-/// Names from the reply of `COMMAND`, such as `get` and `xgroup|create`.
+/// Command names taken from the reply to `COMMAND`, such as `get` and `xgroup|create`.
 #[derive(Default)]
 struct Commands {
     with_keys: BTreeSet<String>,
@@ -50,19 +51,20 @@ fn items(reply: &Reply) -> &[Reply] {
     items
 }
 
-/// The name of a line as a command, and as a subcommand.
+/// Returns the two names that a command line could refer to: `command` and `command|subcommand`.
 fn names(command: &str) -> [String; 2] {
     [1, 2].map(|words| command.split(' ').take(words).collect::<Vec<_>>().join("|").to_lowercase())
 }
 
-/// The bytes that all writes have appended.
+/// Returns the total number of bytes that writes have appended to the log.
 fn log_size(client: &mut Connection) -> u64 {
     let Ok(Reply::Bulk(info)) = client.ask(&["INFO", "persistence"]) else { panic!("no INFO") };
     let info = String::from_utf8(info).unwrap();
     info.split_once("aryavarth_appended_bytes:").unwrap().1.lines().next().unwrap().parse().unwrap()
 }
 
-/// The average bytes of each command of a row. Each command is a batch of its own.
+/// Returns the average number of log bytes appended by each command of a row. Each command is
+/// committed as its own batch.
 fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec<u64> {
     let mut samples = vec![Vec::new(); row.len()];
     let mut before = log_size(client);
@@ -77,7 +79,8 @@ fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec
     samples.iter().map(|bytes| bytes.iter().sum::<u64>() / bytes.len() as u64).collect()
 }
 
-/// A line for each command that appends too much, or that changes nothing and so proves nothing.
+/// Returns a report line for each command that appends too much, and for each write that changes
+/// nothing and therefore proves nothing.
 fn offenders(section: &Section, commands: &Commands) -> Vec<String> {
     let server = TestServer::new().set("durability", "interval:1s").start();
     let client = &mut server.client();

@@ -1,18 +1,18 @@
-//! Fields of a large hash that expire during the test.
+//! Tests the expiration of fields in a large hash.
 
 use std::time::Duration;
 
 use super::Test;
 use super::step::{Expected, Step};
 
-/// Number of fields that expire, and of those that do not.
+/// Number of expiring fields in the hash. It has the same number of persistent fields.
 const FIELDS: usize = 300;
 
 fn names(kind: &str) -> Vec<String> {
     (0..FIELDS).map(|number| format!("{kind}{number}")).collect()
 }
 
-/// Lets fields expire in a millisecond, and waits for that.
+/// Gives the fields a TTL of one millisecond and waits until they have expired.
 fn expire(test: &mut Test, names: &[String]) {
     let line = format!("HPEXPIRE hash 1 FIELDS {} {}", names.len(), names.join(" "));
     test.run(&[Step::integers(line, vec![1; names.len()])], "an expiry");
@@ -34,7 +34,8 @@ fn expired_fields_are_invisible_and_then_removed() {
     steps.push(Step::integer("HLEN hash".to_owned(), 2 * FIELDS));
     test.run(&steps, "at the beginning");
 
-    // The owner, an element for each lasting field, and two for each other one.
+    // Expect the owner record, one element for each persistent field, and two for each field with a
+    // TTL.
     test.stop();
     assert_eq!(test.count_elements(), 1 + fields + 2 * fields);
     test.start();
@@ -48,7 +49,7 @@ fn expired_fields_are_invisible_and_then_removed() {
         Step::new("HRANDFIELD hash 100".to_owned(), is_lasting(100)),
         Step::new(format!("HRANDFIELD hash {FIELDS}"), is_lasting(FIELDS)),
         Step::integers(format!("HTTL hash FIELDS 2 {} {}", brief[1], lasting[1]), [-2, -1]),
-        // A field that has expired is new.
+        // `HSET` counts an expired field as newly added.
         Step::integer(format!("HSET hash {} 3", brief[2]), 1),
         Step::integer(format!("HDEL hash {} {}", brief[2], brief[3]), 1),
     ];
@@ -57,7 +58,7 @@ fn expired_fields_are_invisible_and_then_removed() {
     test.start();
     test.run(&visible, "after a sweep");
 
-    // The key expires with the last field.
+    // The key itself expires when its last field does.
     expire(&mut test, &lasting);
     let missing = [
         Step::integer("EXISTS hash".to_owned(), 0),

@@ -1,4 +1,4 @@
-//! `HIMPORT` with long values.
+//! Tests `HIMPORT` with long values.
 
 use super::Test;
 use super::step::Step;
@@ -14,7 +14,8 @@ fn imported_hashes_can_be_large() {
         Step::integer("HLEN hash".to_owned(), 2),
     ];
     test.run(&steps, "at the beginning");
-    // The owner and two fields; those of the first hash are removed.
+    // Only the owner record and two fields remain, because the elements of the overwritten hash are
+    // removed.
     test.await_elements(3);
     test.start();
     let steps = [

@@ -1,12 +1,12 @@
-//! Commands that are the same for all types.
+//! Generates the key commands that work the same way for all data types.
 
 use fastrand::Rng;
 
 use super::step::{KEYS, Step};
 
-/// A collection of a model.
+/// The in-memory model of a single collection or string.
 pub trait Value: Clone + Default + PartialEq {
-    /// The beginning of its keys.
+    /// The key prefix for values of this type.
     const NAME: &'static str;
 }
 
@@ -14,7 +14,8 @@ pub fn key<V: Value>(number: usize) -> String {
     format!("{}:{number}", V::NAME)
 }
 
-/// A random command that moves, copies, or removes a collection.
+/// Generates a random key command, such as `RENAME`, `COPY` or `DEL`, and applies it to the model
+/// values.
 pub fn step<V: Value>(values: &mut [V; KEYS], random: &mut Rng) -> Step {
     let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
     let source = key::<V>(from);

@@ -1,4 +1,4 @@
-//! Lists as vectors.
+//! Models lists as vectors of strings.
 
 use fastrand::Rng;
 
@@ -18,7 +18,7 @@ fn item(random: &mut Rng) -> String {
     format!("item{}", random.u8(..20))
 }
 
-/// Pushes numbers, and returns the length.
+/// A script that pushes the numbers from 1 to `ARGV[1]` and returns the list's length.
 const SCRIPT: &str = "for\tn=1,tonumber(ARGV[1])\tdo\tredis.call('RPUSH',KEYS[1],n)\tend\t\
                       return\tredis.call('LLEN',KEYS[1])";
 
@@ -88,7 +88,7 @@ impl Lists {
         Step::text(line, item)
     }
 
-    /// Moves several items, in the same order or in the reverse one.
+    /// Generates an `LMOVEM` that moves several items, either preserving or reversing their order.
     fn move_many(&mut self, random: &mut Rng) -> Step {
         let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
         let [is_left, to_left, is_exact, keeps_order] = [(); 4].map(|()| random.bool());

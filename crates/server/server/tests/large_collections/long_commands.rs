@@ -1,4 +1,5 @@
-//! Commands that read many elements do not delay other clients, and see one moment.
+//! Tests that commands that read many elements see a consistent snapshot and do not delay other
+//! clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,12 +13,13 @@ use super::Test;
 use crate::embedded::Embedded;
 use crate::test_disk::TestDisk;
 
-/// A command that has read this many records is among the items of its list.
+/// Number of record reads after which a command is sure to be partway through the items of its
+/// list.
 const AMONG_ITEMS: usize = 20;
-/// Between the requests of a client that writes all the time.
+/// Delay between the requests of a continuously writing client.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A server with one worker, which all clients share.
+/// Starts a server on a test disk, with a single worker thread that all clients share.
 fn start_on_test_disk() -> (Test, Arc<TestDisk>) {
     let disk = TestDisk::new();
     let setup = TestServer::new().set("durability", "os").set("io-threads", 1);
@@ -48,7 +50,7 @@ impl Client {
         self.reply()
     }
 
-    /// Creates a list of different numbers.
+    /// Fills the key `list` with `length` distinct numbers.
     fn push(&mut self, length: usize) {
         for start in (0..length).step_by(1000) {
             let items: Vec<String> = (start..start + 1000).map(|item| item.to_string()).collect();
@@ -154,7 +156,8 @@ fn a_command_waits_if_another_one_has_popped_many_items_before() {
     test.stop();
 }
 
-/// `words`, and then `argument` with each number below `count`.
+/// Builds a command line from `words` followed by `count` copies of `argument`, with `#` replaced
+/// by each copy's index.
 fn with_many(words: &str, argument: &str, count: usize) -> String {
     let arguments =
         (0..count).map(|number| format!(" {}", argument.replace('#', &number.to_string())));
@@ -247,7 +250,8 @@ fn a_transaction_with_many_commands_is_one_step() {
     let Reply::Array(replies) = transaction(&mut writer, &commands) else { panic!("no replies") };
     assert!(matches!(&replies[0], Reply::Error(text) if text.starts_with("WRONGTYPE")));
     assert_eq!(replies[1..], counted(1)[..COUNT as usize - 1]);
-    // The worker runs commands that change the state of the connection.
+    // A transaction that changes the state of the connection, as `SELECT` does, runs on the worker
+    // thread.
     commands[0] = "SELECT 1";
     let Reply::Array(replies) = transaction(&mut writer, &commands) else { panic!("no replies") };
     assert_eq!(replies[1], Reply::Integer(1));
@@ -255,7 +259,8 @@ fn a_transaction_with_many_commands_is_one_step() {
     test.stop();
 }
 
-/// `SORT … STORE` replaces the list, so it would lose each item that is pushed while it runs.
+/// `SORT … STORE` replaces the list, so any item pushed concurrently would be lost unless the
+/// writer waits.
 #[test]
 fn a_long_write_delays_only_the_writers_of_its_keys() {
     const LENGTH: usize = 50_000;
@@ -327,7 +332,7 @@ fn each_key_of_a_long_watch_is_watched() {
 
 #[test]
 fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
-    // The script needs a hundredth of it as CPU time.
+    // The script's CPU time is only about a hundredth of this threshold.
     const THRESHOLD: Duration = Duration::from_secs(1);
     let (test, disk) = start_on_test_disk();
     let mut user = Client::new(&test);
@@ -336,7 +341,8 @@ fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
     let pairs: Vec<String> = (0..100).map(|key| format!("{key} text")).collect();
     user.call(&format!("MSET {}", pairs.join(" ")));
     user.call(&format!("CONFIG SET busy-reply-threshold {}", THRESHOLD.as_millis()));
-    // The loops let the server check the time. `HELLO` moves the transaction at once.
+    // The empty loops give the server a chance to check the time. `HELLO` moves the transaction to
+    // another thread immediately.
     let script = "for i = 1, 5000 do end \
         local removed = redis.call('DEL', unpack(redis.call('LRANGE', 'list', 0, 99))) \
         for i = 1, 5000 do end return removed";

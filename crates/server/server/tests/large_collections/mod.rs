@@ -1,8 +1,10 @@
-//! Random commands on large collections, compared with simple models.
+//! Model-based tests that run random commands on large collections and compare the replies with
+//! simple in-memory models.
 //!
-//! A collection becomes large if it has 4 KiB, and Redis would not store it in one piece. So many
-//! collections here begin with one long element. They stay large when this element is removed. A string
-//! is stored in chunks if it has more than 64 KiB when a part of it changes.
+//! A collection switches to the large representation once it reaches 4 KiB and Redis would no
+//! longer use a compact encoding for it. Many collections in these tests therefore start with one
+//! long element; they stay large after that element is removed. A string is stored in chunks if it
+//! exceeds 64 KiB when part of it is modified.
 //!
 //! ```text
 //!  models ─▶ commands with expected replies ─▶ one by one, as pipelines, in MULTI ─▶ server ─▶ same?
@@ -33,10 +35,11 @@ use fastrand::Rng;
 use self::step::{Model, Step};
 use crate::embedded::Embedded;
 
-/// Longer than the time between two sweeps for elements of deleted collections.
+/// A wait longer than the interval between the background sweeps that remove the elements of
+/// deleted collections.
 const SWEPT: Duration = Duration::from_millis(1500);
 
-/// A server, a client, and the models of what it stores.
+/// The test fixture: a server, a client connected to it, and models of the data it should contain.
 struct Test {
     server: Embedded,
     client: Connection,
@@ -69,7 +72,7 @@ impl Test {
         self.client = self.server.client();
     }
 
-    /// Number of elements of all large collections. The server must have stopped.
+    /// Returns the total number of elements in all large collections. The server must be stopped.
     fn count_elements(&self) -> u64 {
         let store = KvStore::open(self.server.store()).unwrap();
         let elements = elements_in(&store);
@@ -77,8 +80,8 @@ impl Test {
         elements
     }
 
-    /// Waits until the store has only this number of elements, because the server has removed the
-    /// others. Leaves the server stopped.
+    /// Waits until the server has swept the store down to `expected` elements, then stops the
+    /// server.
     fn await_elements(&mut self, expected: u64) {
         eventually("removed elements leave the store", || {
             elements_in(self.server.server().data.store_for_tests()) == expected
@@ -104,7 +107,7 @@ impl Test {
         check(steps, &replies, context);
     }
 
-    /// A few random commands.
+    /// Generates a short sequence of random commands and applies them to the models.
     fn draw(&mut self, random: &mut Rng) -> Vec<Step> {
         let length = if random.bool() { 1 } else { random.usize(1..40) };
         let step = |_| {
@@ -114,7 +117,7 @@ impl Test {
         (0..length).map(step).collect()
     }
 
-    /// Reads everything.
+    /// Reads all values from the server and compares them with the models.
     fn check_all(&mut self, context: &str) {
         let steps: Vec<Step> = self.models.iter().flat_map(|model| model.read_all()).collect();
         self.run(&steps, context);

@@ -1,4 +1,4 @@
-//! Hashes as maps, and sets as sets.
+//! Models hashes as `BTreeMap`s and sets as `BTreeSet`s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -9,7 +9,7 @@ use fastrand::Rng;
 use super::keys::{self, Value, key};
 use super::step::{Expected, KEYS, Model, Step, long};
 
-/// A value, and the lifetime in seconds that it got last.
+/// A hash field's value and its most recently assigned TTL in seconds, if any.
 type Field = (String, Option<i64>);
 type Hash = BTreeMap<String, Field>;
 type Set = BTreeSet<String>;
@@ -28,7 +28,7 @@ pub struct Hashes([Hash; KEYS]);
 #[derive(Default)]
 pub struct Sets([Set; KEYS]);
 
-/// A name, most of the time one that exists.
+/// Picks a random field or member name, usually one of the existing `names`.
 pub fn name<'n>(names: impl ExactSizeIterator<Item = &'n String>, random: &mut Rng) -> String {
     let mut names = names;
     let count = random.usize(..8);
@@ -74,7 +74,7 @@ impl Hashes {
         let name = name(hash.keys(), random);
         let seconds = if random.bool() { 2000 } else { 5000 };
         match random.u8(..7) {
-            // The key expires with the last field from then on.
+            // Give every field a TTL, so that the key itself will expire with its last field.
             0 if !hash.is_empty() => {
                 hash.values_mut().for_each(|(_, lifetime)| *lifetime = Some(seconds));
                 let names: Vec<&str> = hash.keys().map(String::as_str).collect();
@@ -148,11 +148,11 @@ fn get_all(number: usize, hash: &Hash) -> Step {
     Step::new(format!("HGETALL {}", key::<Hash>(number)), expected)
 }
 
-/// Reads the lifetimes of all fields, and of one that does not exist.
+/// Returns a step that checks the TTLs of all fields and of one nonexistent field.
 fn lifetimes(number: usize, hash: &Hash) -> Step {
     let range = |(_, lifetime): &Field| match lifetime {
         None => RangeInclusive::new(-1, -1),
-        // The test may take some minutes.
+        // Allow a wide margin, because the test may run for several minutes.
         Some(seconds) => RangeInclusive::new(seconds - 1500, seconds + 1),
     };
     let mut ranges: Vec<RangeInclusive<i64>> = hash.values().map(range).collect();

@@ -1,4 +1,4 @@
-//! Sorted sets as maps from members to scores, which are sorted for each command.
+//! Models sorted sets as maps from members to scores, which are sorted anew for each command.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ impl Value for SortedSet {
 #[derive(Default)]
 pub struct SortedSets([SortedSet; KEYS]);
 
-/// The members with their scores, in order.
+/// Returns the `(score, member)` pairs in sorted order.
 fn in_order(set: &SortedSet) -> Vec<(i64, String)> {
     let mut members: Vec<(i64, String)> =
         set.iter().map(|(member, score)| (*score, member.clone())).collect();
@@ -26,7 +26,7 @@ fn in_order(set: &SortedSet) -> Vec<(i64, String)> {
     members
 }
 
-/// Members and scores in turn.
+/// Flattens the pairs into alternating members and scores, as in a `WITHSCORES` reply.
 fn flat(members: &[(i64, String)]) -> Vec<String> {
     members.iter().flat_map(|(score, member)| [member.clone(), score.to_string()]).collect()
 }
@@ -89,7 +89,8 @@ impl SortedSets {
         }
     }
 
-    /// Moves members to any set. Nothing moves if that is the same one.
+    /// Generates a command that moves members to a random sorted set. Nothing moves if the
+    /// destination is the source.
     fn transfer(&mut self, number: usize, random: &mut Rng) -> Step {
         let to = random.usize(..KEYS);
         let count = random.usize(1..4);

@@ -1,4 +1,4 @@
-//! A command, and the reply that a model expects.
+//! Test steps, each of which pairs a command with the reply that a model expects.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -6,24 +6,24 @@ use std::ops::RangeInclusive;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-/// Number of keys of each type.
+/// Number of keys that are modeled for each data type.
 pub const KEYS: usize = 3;
 
-/// Some collections of one type, as simple values.
+/// A simple in-memory reference model of several values of one data type.
 pub trait Model {
-    /// A random command. The model changes as the server should.
+    /// Generates a random command and applies its expected effect to the model.
     fn step(&mut self, random: &mut Rng) -> Step;
 
-    /// Commands that read all collections.
+    /// Returns commands that read and verify all of the model's values.
     fn read_all(&self) -> Vec<Step>;
 
-    /// Commands that remove all collections.
+    /// Returns commands that delete all of the model's values.
     fn remove_all(&self) -> Vec<Step>;
 }
 
 #[derive(Debug)]
 pub struct Step {
-    /// The words of the command, without spaces in them.
+    /// The command as space-separated arguments, which cannot themselves contain spaces.
     line: String,
     pub expected: Expected,
 }
@@ -31,11 +31,12 @@ pub struct Step {
 #[derive(Debug)]
 pub enum Expected {
     Reply(Reply),
-    /// These texts in groups of this length. The groups may have any order.
+    /// An array of exactly these strings, compared in groups of the given length. The groups may
+    /// appear in any order.
     Groups(Vec<String>, usize),
-    /// So many different ones of these texts.
+    /// An array with the given number of distinct strings, all taken from the set.
     Different(usize, BTreeSet<String>),
-    /// A number in each of these ranges.
+    /// An array of integers, each within the corresponding range.
     Within(Vec<RangeInclusive<i64>>),
 }
 
@@ -70,7 +71,7 @@ impl Step {
         self.line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
     }
 
-    /// The command without the rest of long words.
+    /// Formats the command for failure messages, truncating long arguments.
     pub fn shown(&self) -> String {
         let words = self.line.split(' ').map(|word| word.get(..60).unwrap_or(word));
         words.collect::<Vec<&str>>().join(" ")
@@ -121,12 +122,13 @@ fn sorted(texts: &[String], length: usize) -> Vec<&[String]> {
     groups
 }
 
-/// A text with which a collection becomes large.
+/// Returns a string long enough to switch a collection to the large representation.
 pub fn long(random: &mut Rng) -> String {
     random.lowercase().to_string().repeat(9000)
 }
 
-/// The places from `start` to `stop`, both included. Negative numbers count from the end.
+/// Converts the inclusive Redis indexes `start` and `stop` to a range over `count` items. Negative
+/// indexes count from the end.
 pub fn places(start: i64, stop: i64, count: usize) -> std::ops::Range<usize> {
     let count = count as i64;
     let place = |index: i64| if index < 0 { index + count } else { index };

@@ -1,11 +1,12 @@
-//! Pending entries of a removed group.
+//! Tests that the pending entries of a destroyed consumer group are removed from the store.
 
 use super::Test;
 use super::step::Step;
 
-/// More than one batch of a sweep removes.
+/// Number of stream entries, which is more than a sweep removes in one batch.
 const ENTRIES: usize = 600;
-/// The owner, the state of the stream, and three pieces for each block of 100 entries.
+/// Number of stored elements that do not belong to the group: the owner record, the stream's state,
+/// and three pieces for each block of 100 entries.
 const OTHERS: u64 = 1 + 1 + 3 * 6;
 
 fn ids() -> impl Iterator<Item = String> {

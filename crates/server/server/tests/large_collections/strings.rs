@@ -1,4 +1,4 @@
-//! Strings as vectors of bytes.
+//! Models strings as byte vectors.
 
 use std::ops::Range;
 
@@ -17,10 +17,11 @@ impl Value for Text {
 #[derive(Default)]
 pub struct Strings([Text; KEYS]);
 
-/// Commands write up to about here. Strings are stored in chunks from 64 KiB on.
+/// The approximate highest offset that commands write to. It is well above 64 KiB, at which strings
+/// are stored in chunks.
 const END: usize = 200_000;
 
-/// One letter, again and again.
+/// Returns one random letter, repeated a random number of times below `most`.
 fn letters(random: &mut Rng, most: usize) -> String {
     random.lowercase().to_string().repeat(random.usize(1..most))
 }

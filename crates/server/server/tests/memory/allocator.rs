@@ -1,4 +1,5 @@
-//! Counts the bytes that all threads of servers allocate. The server's own allocator below it counts for each thread.
+//! A global allocator that counts the bytes allocated by all server threads. It wraps the server's
+//! own allocator, which keeps per-thread counts.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -9,10 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aryavarth_base::heap::CountingAllocator;
 use aryavarth_server::Server;
 
-/// Bytes that a server may allocate for each byte that it has counted. By default, clients get a
-/// quarter of the memory.
+/// Number of bytes that a server may allocate for each byte it has charged to clients. By default,
+/// clients are limited to a quarter of the memory.
 const FACTOR: isize = 4;
-/// Smaller allocations are compared with the count only after they add up to this many bytes.
+/// Sampling granularity in bytes. Allocated and charged memory are compared only when the allocated
+/// total crosses a multiple of this value.
 const STEP: isize = 16 << 10;
 
 #[global_allocator]
@@ -24,12 +26,12 @@ thread_local! {
     static IS_CLIENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The highest values during a measurement, in bytes above those at its start.
+/// Peak memory usage during a measurement, in bytes above the level at its start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Peaks {
     pub allocated: isize,
     pub counted: isize,
-    /// Bytes allocated beyond [`FACTOR`] times the highest count before the allocation.
+    /// Bytes allocated in excess of [`FACTOR`] times the peak amount charged before the allocation.
     pub uncounted: isize,
 }
 
@@ -40,7 +42,8 @@ struct Measurement {
     peaks: Peaks,
 }
 
-/// Waits until no other test runs. The allocations of this thread do not count.
+/// Acquires the lock that serializes the tests, and excludes the calling thread's allocations from
+/// the count.
 pub fn exclusive() -> MutexGuard<'static, ()> {
     static PROCESS: Mutex<()> = Mutex::new(());
     ignore_thread();
@@ -51,7 +54,8 @@ pub fn ignore_thread() {
     IS_CLIENT.set(true);
 }
 
-/// Only differences between two results have a meaning.
+/// Returns the net number of bytes allocated by server threads. Only the difference between two
+/// results is meaningful.
 pub fn allocated() -> isize {
     ALLOCATED.load(Relaxed)
 }
@@ -87,23 +91,27 @@ fn note(change: isize) {
 
 struct Counting;
 
-// SAFETY: the server's allocator gets every call unchanged.
+// SAFETY: Every call is forwarded unchanged to `CountingAllocator`, which upholds the `GlobalAlloc`
+// contract.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size() as isize);
-        // SAFETY: the caller has the same obligations.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::alloc`, and `layout` is passed
+        // on unchanged.
         unsafe { CountingAllocator.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         note(-(layout.size() as isize));
-        // SAFETY: as above.
+        // SAFETY: The caller guarantees that `pointer` was allocated with `layout` by this
+        // allocator, and therefore by `CountingAllocator`.
         unsafe { CountingAllocator.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size as isize - layout.size() as isize);
-        // SAFETY: as above.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::realloc`, and every allocation
+        // comes from `CountingAllocator`.
         unsafe { CountingAllocator.realloc(pointer, layout, size) }
     }
 }

@@ -1,14 +1,15 @@
-//! The requests that are measured: those of `cases.txt`, and one for each other command of the table.
+//! The test cases whose memory is measured: those in `cases.txt`, plus a generated one for every
+//! other command in the command table.
 
 use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
 use aryavarth_resp::Command;
 use aryavarth_server::command::registry;
 
-/// Nearly the length of the longest key.
+/// Length of a long argument in bytes, slightly below the maximum key length.
 pub const LONG: usize = 60_000;
 
-/// Commands that would end the server, stop its replies or writes, change users, or need a cluster
-/// or an index.
+/// Commands that are not measured, because they would stop the server, suspend its replies or
+/// writes, change users, or need a cluster or a search index.
 const UNMEASURED: [&str; 9] = [
     "shutdown",
     "replicaof",
@@ -21,7 +22,8 @@ const UNMEASURED: [&str; 9] = [
     "ft.del",
 ];
 
-/// Keys with the requests that fill the key `new`. A name with a digit is always short.
+/// Fixture keys, each with the requests that build its value under the temporary key `new`. Key
+/// names that contain a digit are never lengthened.
 const FIXTURES: [(&str, &str); 19] = [
     ("b", "BF.INSERT new CAPACITY 20000000 ITEMS 1"),
     ("j", "JSON.SET new $ [] ; JSON.ARRAPPEND new $ { object }"),
@@ -50,12 +52,15 @@ const FIXTURES: [(&str, &str); 19] = [
 
 pub struct Case {
     pub text: String,
-    /// Whether its arguments are guessed from the table, so that it may fail.
+    /// Whether the arguments were guessed from the command table, in which case an error reply is
+    /// acceptable.
     pub is_guessed: bool,
 }
 
+/// Returns all test cases.
+///
 /// # Panics
-/// If a command with keys has no line.
+/// Panics if a command that takes keys has no line in `cases.txt`.
 pub fn all() -> Vec<Case> {
     let lines = include_str!("cases.txt").lines();
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -102,31 +107,32 @@ fn guess(argument: &Argument) -> String {
 }
 
 impl Case {
-    /// The requests before the measurement, and those during it.
+    /// Splits the case into its setup requests and the requests that are measured.
     pub fn parts(&self) -> (&str, &str) {
         self.text.split_once('/').unwrap_or(("", &self.text))
     }
 
-    /// The requests that create its keys.
+    /// Returns the requests that create the fixture keys used by this case.
     pub fn fixtures(&self) -> String {
         let used = FIXTURES.iter().filter(|(key, _)| self.text.split(' ').any(|it| it == *key));
         used.map(|(key, fill)| format!("{fill} ; RENAME new {key} ; ")).collect()
     }
 }
 
-/// The sizes of a case.
+/// The argument lengths and element counts with which a test case is expanded into requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// The kinds of words of which the first is [`LONG`].
+    /// The kinds of arguments whose first occurrence is padded by [`LONG`] bytes.
     pub long: &'static [&'static str],
-    /// Minimum length of the other words, in bytes.
+    /// Minimum length of the other arguments, in bytes.
     pub width: usize,
-    /// Number of elements and of repetitions.
+    /// Number of elements in each collection, and of repetitions of each `{ … }` group.
     pub many: usize,
 }
 
 impl Shape {
-    /// Whether the case has a word that this shape makes longer, or else a repetition.
+    /// Returns whether these sizes lengthen any argument of `case` or, if they specify no lengths,
+    /// whether the case contains a repetition.
     pub fn enlarges(&self, case: &Case) -> bool {
         let text = case.fixtures() + &case.text;
         let few = Shape { many: 2, ..*self };
@@ -138,7 +144,8 @@ impl Shape {
         packed(few).ne(packed(plain))
     }
 
-    /// `dump` is the reply to an earlier request.
+    /// Expands the template `text` into requests. The placeholder `dump` is replaced by the `dump`
+    /// argument, which is the reply to an earlier request.
     pub fn requests(&self, text: &str, dump: &[u8]) -> Vec<Command> {
         let mut words = Vec::new();
         for (place, part) in text.split(['{', '}']).enumerate() {

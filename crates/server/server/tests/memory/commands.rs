@@ -1,6 +1,8 @@
-//! Each command allocates only what it has counted, while all observers are on.
+//! Tests that each command accounts for the memory it allocates, with keyspace notifications,
+//! client tracking, `MONITOR` and the change stream all enabled.
 //!
-//! `ONLY=SORT,XADD` runs the cases with one of these texts, and prints their measurements.
+//! `ONLY=SORT,XADD` runs only the cases that contain one of the given strings, and prints their
+//! measurements.
 
 use std::io::Read;
 use std::sync::mpsc::{Receiver, channel};
@@ -13,22 +15,23 @@ use super::allocator::{self, Peaks};
 use super::cases::{self, Case, Shape};
 use super::host::{Client, Host, words};
 
-/// Bytes that a command may allocate without a count.
+/// Number of bytes that a command may allocate without accounting for them.
 const UNCOUNTED: isize = 12 << 20;
-/// Number of patterns that match the events of the keys `k:100` to `k:499`.
+/// Number of subscription patterns that match the keyspace events of the keys `k:100` to `k:499`.
 const PATTERNS: usize = 40;
-/// Background work allocates, too. So a case fails only if it fails this often, on new servers.
+/// Number of times a case must fail, on fresh servers, before it is reported. Background work also
+/// allocates and can disturb a single measurement.
 const ATTEMPTS: usize = 3;
-/// Number of cases after which the server is replaced, as its files only grow.
+/// Number of cases after which the server is replaced, because its files keep growing.
 const CASES_OF_SERVER: usize = 20;
-/// A case for each way in which memory is counted.
+/// A comma-separated filter that selects one case for each way in which memory is accounted for.
 const SAMPLE: &str = "BITFIELD s,SORT r BY h*->1 ALPHA STORE,HSETEX t KEEPTTL,PSUBSCRIBE,\
                       C STREAMS { x1 } { 0,label label STREAMS x,MULTI ; { COPY,PART";
 const KINDS: &[&str] = &["key", "name", "value", "label", "glob"];
 
 struct Observed {
     operator: Client,
-    /// Gets a message when the subscriber has read a marker.
+    /// Receives a signal whenever the subscriber has read a marker message.
     markers: Receiver<()>,
     host: Host,
 }
@@ -71,7 +74,7 @@ impl Observed {
         });
     }
 
-    /// Also returns the first error of the case.
+    /// Runs a case and returns its memory peaks, together with its first error reply, if any.
     fn measure(&mut self, case: &Case, shape: Shape) -> (Peaks, Option<String>) {
         eventually("all keys are removed", || self.operator.error(&[cmd("FLUSHALL")]).is_none());
         self.operator.run(&shape.requests(&case.fixtures(), &[]));
@@ -95,7 +98,7 @@ impl Observed {
     }
 }
 
-/// Runs the cases that contain one of the texts between the commas of `chosen`.
+/// Runs the cases that contain one of the comma-separated strings in `chosen`.
 fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
     let _process = allocator::exclusive();
     let only = std::env::var("ONLY").ok();
@@ -106,7 +109,8 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
     assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
     for shape in shapes {
         let mut observed = Observed::start();
-        // The shape with all long words runs every case.
+        // Skip cases that this shape does not enlarge, except that the shape in which all arguments
+        // are long runs every case.
         let cases = cases.iter().filter(|case| shape.long == KINDS || shape.enlarges(case));
         for (number, case) in (1..).zip(cases) {
             for attempt in 1..=ATTEMPTS {
@@ -147,7 +151,8 @@ fn each_command_counts_long_words_times_many_elements() {
     check("", [Shape { long: KINDS, width: 0, many: 300 }]);
 }
 
-/// The charge for one long word could hide a missing charge for another.
+/// Lengthens one kind of argument at a time, because the charge for one long argument could hide a
+/// missing charge for another.
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_each_long_word_in_turn() {

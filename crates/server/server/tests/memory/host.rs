@@ -1,4 +1,4 @@
-//! A server in this process, and its clients.
+//! An in-process server and its clients, for the memory tests.
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// The replies and messages up to the end of these requests. `None` if the connection ends.
+    /// Sends the requests and returns all replies and push messages received until they complete,
+    /// or `None` if the connection closes.
     pub fn ask(&mut self, requests: &[Command]) -> Option<Vec<Value>> {
         let mut bytes = Vec::new();
         let mut replies = Vec::new();
@@ -60,7 +61,8 @@ impl Client {
         }
     }
 
-    /// The first error among the replies.
+    /// Sends the requests and returns the first error reply, or `"closed"` if the connection
+    /// closes.
     pub fn error(&mut self, requests: &[Command]) -> Option<String> {
         let Some(replies) = self.ask(requests) else { return Some("closed".to_owned()) };
         let error = replies.iter().find(|reply| matches!(reply, Value::Error(_)))?;

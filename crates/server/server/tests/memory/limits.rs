@@ -1,4 +1,4 @@
-//! What is counted is also limited: attacks on a server with `maxmemory-clients`.
+//! Tests that `maxmemory-clients` is enforced when clients try to exhaust the server's memory.
 
 use aryavarth_connections::net::Message;
 use aryavarth_connections::net::PeerRequests;
@@ -12,14 +12,16 @@ use super::host::{Client, Host, words};
 
 const LIMIT: (&str, &str) = ("maxmemory-clients", "8mb");
 const EVENTS: (&str, &str) = ("notify-keyspace-events", "AKEm");
-/// Four times the limit.
+/// Maximum number of bytes that an attack may make the server allocate: four times
+/// `maxmemory-clients`.
 const MOST: isize = 32 << 20;
 
 fn requests(text: &str, many: usize) -> Vec<Command> {
     Shape { long: &["label"], width: 0, many }.requests(text, &[])
 }
 
-/// Returns the first error.
+/// Sends the requests, asserts that the server's allocations stay below `MOST`, and returns the
+/// first error reply.
 #[track_caller]
 fn attack(host: &Host, requests: &[Command]) -> Option<String> {
     let mut error = None;
@@ -166,7 +168,7 @@ fn a_popped_element_reaches_its_client_although_two_copies_exceed_the_limit() {
     }
 }
 
-/// The replies to the requests in `text`, which `;` separates.
+/// Sends the semicolon-separated requests in `text` and returns their replies.
 fn replies(client: &mut Client, text: &str) -> Vec<Value> {
     client.ask(&Vec::from_iter(text.split(';').map(words))).expect(text)
 }
@@ -178,7 +180,7 @@ fn a_write_whose_reply_is_cut_is_undone() {
     let host = Host::start(&[output]);
     let mut client = host.client();
     let long_script = "EVAL for\ti=1,1e7\tdo\tend\treturn(redis.call('LPOP','l')) 0";
-    // On the worker, and on another thread.
+    // The smaller value is handled on the worker thread, and the larger one on a background thread.
     for length in [200 << 10, 5 << 20] {
         client.run(&[words("FLUSHALL")]);
         for write in ["RPUSH l", "SADD t", "SET s", "ZADD z 1", "HSET h f"] {
@@ -242,7 +244,8 @@ fn a_waiting_client_gets_its_element_beyond_the_hard_limit() {
 #[test]
 fn the_hard_limit_drops_no_reply_of_a_committed_write() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    // A reply waits for its sync, so those of a pipeline add up.
+    // With `durability always`, replies are held until their sync, so the replies of a pipeline
+    // accumulate.
     let settings = [output, ("durability", "always")];
     let _process = allocator::exclusive();
     let host = Host::start(&settings);

@@ -1,4 +1,4 @@
-//! The memory of connections that do not log in, and read no replies.
+//! Tests how much memory is held by connections that never log in and never read their replies.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -13,15 +13,18 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::allocator::{self, Peaks};
 use super::host::{Host, words};
 
-/// The figures of docs/security.md, in bytes for each connection.
+/// Memory limit for each unauthenticated plaintext connection, in bytes, as documented in
+/// docs/security.md.
 const PLAIN: isize = 64 << 10;
-/// After a wrong login at a follower, which the leader checks again. For both nodes together.
+/// Memory limit in bytes, for both nodes together, for a connection whose failed login at a
+/// follower is rechecked by the leader.
 const TUNNELLED: isize = 1 << 20;
 const WITH_TLS: isize = 192 << 10;
-/// Bytes that a thread needs for the request that it evaluates, however many connections it has.
+/// Bytes that a worker thread needs for the request it is evaluating, regardless of its number of
+/// connections.
 const OF_THREAD: isize = 256 << 10;
 const CONNECTIONS: isize = 16;
-/// After this time, the server counts as not reading.
+/// How long a write must block before the test concludes that the server has stopped reading.
 const STALL: Duration = Duration::from_millis(100);
 
 fn port() -> String {
@@ -34,11 +37,13 @@ fn connect(port: &str) -> TcpStream {
     stream
 }
 
-/// Sends `bytes` over each of `count` connections, as far as the server reads them.
+/// Sends as much of `bytes` as the server accepts over each of `count` connections, and asserts
+/// that each uses at most `most` bytes of memory.
 #[track_caller]
 fn check<W: Write>(host: &Host, count: isize, most: isize, open: impl Fn() -> W, bytes: &[u8]) {
     let measure = || {
-        // Earlier connections would free their memory during the measurement.
+        // Wait for earlier connections to close, because they would otherwise free memory during
+        // the measurement.
         eventually("all clients have left", || host.server().clients.count() == 0);
         allocator::measure(host.server(), || {
             let mut streams: Vec<W> = (0..count).map(|_| open()).collect();
@@ -47,7 +52,7 @@ fn check<W: Write>(host: &Host, count: isize, most: isize, open: impl Fn() -> W,
         })
     };
     let start = bytes[..20].escape_ascii();
-    // Background work allocates, too.
+    // Allow three attempts, because background work also allocates.
     let fits = |peaks: Peaks| peaks.allocated <= count * most + OF_THREAD;
     assert!((0..3).any(|_| fits(measure())), "{start}: {:?}", measure());
 }
@@ -57,7 +62,7 @@ fn check_all<W: Write>(host: &Host, most: isize, open: impl Fn() -> W) {
     let long = words("HELLO 3").arg(vec![b'x'; 16_000]).packed();
     let many_words = [&b"a ".repeat(8000)[..], b"\r\n", &[b'x'; 16_000]].concat();
     check(host, CONNECTIONS, most, &open, &[long, many_words].concat());
-    // The replies exceed the buffers of the operating system.
+    // Send enough requests for the replies to overflow the kernel's socket buffers.
     let flood = b"HELLO\r\n".repeat(2 << 20);
     check(host, 1, most, &open, &flood);
 }
@@ -103,7 +108,7 @@ fn a_stranger_holds_little_memory_with_tls() {
     roots.add(identity.cert.der().clone()).unwrap();
     let config =
         Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
-    // A `ClientHello` of 65,000 bytes that never ends.
+    // Send a `ClientHello` that declares 65,000 bytes but is never completed.
     let record = [&[22, 3, 1, 0x3e, 0x80, 1, 0, 0xfd, 0xe8][..], &[0; 15_996]].concat();
     check(&host, CONNECTIONS, WITH_TLS, || connect(&port), &record.repeat(4));
     check_all(&host, WITH_TLS, || {

@@ -1,4 +1,4 @@
-//! The admin endpoint.
+//! Tests the HTTP admin endpoint: health checks, status and metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use super::service::{Service, TIMEOUT, ask};
 
-/// What a request is answered with: the number and the text.
+/// Sends a raw HTTP request and returns the status code and body of the response.
 pub fn request(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // It may be refused before it is whole.
+    // Ignore write errors, because the server may reject the request before it is complete.
     let _ = stream.write_all(request.as_bytes());
     let mut bytes = Vec::new();
     let mut part = [0; 4096];
@@ -30,7 +30,7 @@ pub fn get(service: &Service, path: &str) -> (u16, String) {
     request(service.admin(), &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
 }
 
-/// One sample: its name, its labels but for `le`, that, and the value.
+/// One metric sample: its name, its labels other than `le`, its `le` bucket bound, and its value.
 struct Sample {
     name: String,
     labels: String,
@@ -61,7 +61,7 @@ fn parse_sample(line: &str) -> Sample {
     Sample { name, labels, bound, value: value.parse().unwrap() }
 }
 
-/// The suffixes of the samples of a family.
+/// Returns the name suffixes that samples may have in a metric family of the given type.
 fn suffixes(kind: &str) -> &'static [&'static str] {
     match kind {
         "counter" => &["_total"],
@@ -72,7 +72,8 @@ fn suffixes(kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// Reads a page as strictly as the format is written; returns the samples by name and labels.
+/// Parses a metrics page, strictly validating the exposition format. Returns the sample values
+/// keyed by name and labels.
 fn parse(text: &str) -> BTreeMap<(String, String), f64> {
     let lines: Vec<&str> = text.strip_suffix("# EOF\n").unwrap().lines().collect();
     let mut families = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Certificates of one test.
+//! Helpers that generate TLS certificates for a test.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 
 use super::service::write;
 
-/// Who signs certificates.
+/// A self-signed certificate authority that issues test certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub pem: String,
 }
 
-/// A certificate and its key, in PEM.
+/// A certificate and its private key, both PEM-encoded.
 #[derive(Clone)]
 pub struct Identity {
     pub certificate: String,
@@ -33,12 +33,12 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Signs a certificate for this machine.
+    /// Issues a certificate for `localhost` and `127.0.0.1`.
     pub fn sign(&self) -> Identity {
         self.sign_params(Authority::params())
     }
 
-    /// Signs one that expired long ago.
+    /// Issues a certificate that expired long ago.
     pub fn sign_expired(&self) -> Identity {
         let mut params = Authority::params();
         params.not_before = rcgen::date_time_ymd(2019, 1, 1);
@@ -58,19 +58,20 @@ impl Authority {
 }
 
 impl Identity {
-    /// The certificate as it is shown.
+    /// Returns the certificate in DER encoding, as it is presented in a TLS handshake.
     pub fn der(&self) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(self.certificate.as_bytes()).unwrap()
     }
 }
 
-/// Files for a server to read.
+/// A temporary directory with the certificate, key and CA files for a server.
 pub struct Files {
     directory: tempfile::TempDir,
 }
 
 impl Files {
-    /// The files of a server with this identity, which checks clients against `authority`.
+    /// Writes the TLS files for a server that presents `identity` and verifies clients against
+    /// `authority`.
     pub fn new(identity: &Identity, authority: &Authority) -> Files {
         let files = Files { directory: tempfile::tempdir().unwrap() };
         files.put(identity);
@@ -78,7 +79,7 @@ impl Files {
         files
     }
 
-    /// Replaces certificate and key.
+    /// Overwrites the certificate and key files with `identity`.
     pub fn put(&self, identity: &Identity) {
         write(&self.certificate(), &identity.certificate);
         write(&self.key(), &identity.key);
@@ -96,7 +97,7 @@ impl Files {
         self.directory.path().join("ca.crt")
     }
 
-    /// The settings that name them, and others.
+    /// Returns the server settings that point to these files, followed by `others`.
     pub fn settings(&self, others: &[(&str, &str)]) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
         let own = [
@@ -109,7 +110,8 @@ impl Files {
     }
 }
 
-/// How a client speaks TLS.
+/// Builds a TLS client configuration that trusts `trusted` and optionally presents the client
+/// certificate `shown`.
 pub fn client(
     trusted: &Authority,
     shown: Option<&Identity>,

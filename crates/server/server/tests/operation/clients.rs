@@ -1,4 +1,4 @@
-//! Many clients, and what they take.
+//! Tests the handling of many clients and the resources that they consume.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -52,7 +52,8 @@ fn there_are_no_more_clients_than_there_may_be() {
     }
 }
 
-/// It may have sent the command again, and others since.
+/// A paused command must be discarded when its client disconnects, because the client may since
+/// have retried it and sent later commands.
 #[test]
 fn a_command_that_waits_for_the_end_of_a_pause_is_not_done_once_its_client_has_left() {
     let service = Service::start(&[]);
@@ -75,7 +76,8 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
     ask(&mut client, PING, PONG);
     ask(&mut other, "SETRANGE large 4000000 x\r\n", ":4000001\r\n");
     ask(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
-    // It has its hands full, and hears of the requests and their end at once.
+    // Keep the only worker busy, so that it receives the client's requests and the end of its input
+    // together.
     let busy = 300;
     other.write_all("BITCOUNT large\r\n".repeat(busy).as_bytes()).unwrap();
     client.write_all(b"PING\r\nINCR n\r\nPING\r\n").unwrap();
@@ -87,7 +89,8 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
     ask(&mut other, "EXISTS n\r\n", ":0\r\n");
 }
 
-/// It is done by a job, while the connections go on.
+/// A long write runs as a background job while other connections are served, so `CLIENT PAUSE` must
+/// wait for it before replying.
 #[test]
 fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     let disk = TestDisk::new();
@@ -101,7 +104,7 @@ fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     let long = format!("BITOP OR target{}\r\n", " source".repeat(8));
     let held = disk.hold_job(1, || writer.write_all(long.as_bytes()).unwrap());
     other.write_all(b"CLIENT PAUSE 1000000 WRITE\r\nSTRLEN target\r\n").unwrap();
-    // Time for a reply that comes too early.
+    // Allow time for a premature reply, which would make the check below fail.
     std::thread::sleep(Duration::from_millis(20));
     drop(held);
     ask(&mut other, "", "+OK\r\n:33554432\r\n");
@@ -111,20 +114,21 @@ fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
 #[cfg(target_os = "linux")]
 const LONG_SCRIPT: &str = "EVAL 'local n = 0 for i = 1, 4000000 do n = n + 1 end return 1' 0\r\n";
 
-/// The directories of the threads for long scripts in a process.
+/// Returns the `/proc` directories of the threads that run long scripts in a process.
 #[cfg(target_os = "linux")]
 fn script_threads(process: u32) -> Vec<std::path::PathBuf> {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let threads = tasks.filter_map(|task| {
         let thread = task.ok()?.path();
-        // The thread may have ended meanwhile.
+        // The thread may have exited since the directory was listed.
         let name = std::fs::read_to_string(thread.join("comm")).ok()?;
         name.starts_with("aryavarth-lua-").then_some(thread)
     });
     threads.collect()
 }
 
-/// The server is a process of its own, because other tests of this process run long scripts.
+/// Runs the server as a separate process, because other tests in this process also start script
+/// threads.
 #[cfg(target_os = "linux")]
 #[test]
 fn each_concurrent_long_script_of_a_user_starts_a_thread_up_to_four() {
@@ -151,7 +155,8 @@ fn the_threads_for_long_scripts_end_with_the_server() {
     let mut started = script_threads(std::process::id());
     started.retain(|thread| !before.contains(thread));
     drop(service);
-    // Other tests may have started threads too, and keep them for long.
+    // Require only one new thread to exit, because concurrent tests may have started long-lived
+    // script threads too.
     eventually("its thread has ended", || started.iter().any(|thread| !thread.exists()));
 }
 
@@ -187,12 +192,14 @@ fn unread_replies_cost_the_connection_within_the_round() {
     for stream in &greedy {
         stream.set_nonblocking(true).unwrap();
     }
-    // A reply that the memory of all clients has no room for is cut, and ends its connection.
+    // A reply that does not fit within `maxmemory-clients` is truncated and closes its connection,
+    // so count both kinds of disconnection.
     let server = service.server();
     let total = |event| server.clients.total(event);
     let closed = || total(ConnectionEvent::Evicted) + total(ConnectionEvent::OverOutputLimit);
     eventually("they have gone", || {
-        // While the others have all memory, a client may get only short errors, and rightly stay.
+        // Keep sending, because a client may receive only short errors and legitimately stay
+        // connected while the others hold all the memory.
         for stream in &mut greedy {
             let _ = stream.write_all(requests.as_bytes());
         }

@@ -1,4 +1,5 @@
-//! What the console lets a browser see and do. `tests/console/test` uses its pages in a real browser.
+//! Tests what the web console allows a browser to see and do. `tests/console/test` exercises its
+//! pages in a real browser.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -17,7 +18,7 @@ const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
 /// The headers that the console's page adds to each request.
 const PAGE: &str = "Content-Type: application/json\r\nX-Console-Page: 1\r\n";
 
-/// Sends the same headers with each request.
+/// A simulated browser that sends the same headers with every request.
 struct Browser<'s> {
     service: &'s Service,
     headers: String,
@@ -56,7 +57,8 @@ impl<'s> Browser<'s> {
         status
     }
 
-    /// The reply to a command, or the status that refuses it.
+    /// Runs a command in `database` through the console API. Returns its reply, or the HTTP status
+    /// if it is rejected.
     fn run_in(&self, database: u16, command: &str) -> Result<Value, u16> {
         let words: Vec<&str> = command.split(' ').collect();
         let body = json!({ "database": database, "commands": [words] }).to_string();
@@ -70,7 +72,8 @@ impl<'s> Browser<'s> {
         self.run_in(0, command)
     }
 
-    /// The reply to a line of the prompt, or the status that refuses it.
+    /// Submits a line to the console's prompt. Returns its reply, or the HTTP status if it is
+    /// rejected.
     fn type_line(&self, line: &str) -> Result<Value, u16> {
         let body = json!({ "database": 0, "line": line }).to_string();
         match self.send("POST", "/api/prompt", &body) {
@@ -190,7 +193,8 @@ fn behind_a_proxy_no_browser_is_local() {
 fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     let service = Service::start(&[PASSWORD]);
     let server = service.server();
-    // Failures in an hour delay all logins from this address until then.
+    // Record failed logins dated one hour ahead, which delays all logins from this address until
+    // then.
     let attempt = Attempt { address: service.admin().ip(), user: b"default", password: b"guess" };
     let later = clock::monotonic() + Duration::from_secs(3600);
     for _ in 0..4 {
@@ -204,7 +208,8 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     assert_eq!(server.clients.count(), 1);
     browser.shutdown(Shutdown::Write).unwrap();
     assert_eq!(browser.read(&mut [0]).unwrap(), 0, "the request has outlived its browser");
-    // After a minute, the server closes any client that has left.
+    // Wait for less than a minute, because after that the server closes every disconnected client
+    // anyway.
     poll(Duration::from_secs(45), || (server.clients.count() == 0).then_some(()))
         .expect("its client is closed");
 }
@@ -237,7 +242,8 @@ fn a_request_that_a_local_application_is_tricked_into_has_no_user() {
     let service = Service::start(&[("slowlog-log-slower-than", "0")]);
     ask(&mut service.connect(), "GET hidden-key\r\n", "$-1\r\n");
     assert!(Browser::new(&service).get("/api/activity").to_string().contains("hidden-key"));
-    // An application that fetches a URL, and one that calls a webhook.
+    // Imitate request forgery through an application that fetches a URL, and through one that calls
+    // a webhook.
     for headers in ["", "Content-Type: application/json\r\n"] {
         let mut tricked = Browser::with(&service, &format!("Host: localhost\r\n{headers}"));
         let activity = tricked.get("/api/activity").to_string();

@@ -1,4 +1,5 @@
-//! No value and no query ends the server: a panic in pure work fails only that work.
+//! Tests panic containment: no value or query can crash the server, because a panic in
+//! side-effect-free work fails only that work.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +11,8 @@ use super::search::{ask, assert_error, is_linked, run, status, write};
 const INTERNAL: &str = "internal error";
 const VECTORS: &str = "FT.CREATE i SCHEMA v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
-/// A server with planted panics. Its log is in a file that the harness does not watch.
+/// A server into which panics can be injected. It logs to a separate file, so that the test harness
+/// does not treat them as failures.
 struct Planted {
     server: TestServer,
     client: Connection,
@@ -26,7 +28,7 @@ impl Planted {
         Planted { client: server.client(), server, subjects }
     }
 
-    /// From now on, the work whose subject begins with one of these lines panics.
+    /// Makes all subsequent contained work panic if its subject starts with one of `lines`.
     fn plant(&self, lines: &str) {
         let new = self.subjects.with_extension("new");
         fs::write(&new, lines).unwrap();
@@ -99,7 +101,8 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
     eventually("each is logged", || it.count_in_log("thread panicked, its work fails") == panics);
 }
 
-/// A pipeline fills one batch, in which a command may replace an element of an earlier one.
+/// Pipelined commands share one write batch, so a panicking command may have overwritten an element
+/// that an earlier command wrote.
 #[test]
 fn a_command_that_panics_leaves_the_other_writes_of_its_batch() {
     let mut it = Planted::start();
@@ -183,7 +186,7 @@ fn a_panic_undoes_the_transaction_of_a_source() {
     let mut it = Planted::start();
     run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
     eventually("the link is up", || it.client.info("master_link_status") == "up");
-    // No new snapshot may bring the keys.
+    // Make snapshots panic as well, so that a full resynchronization cannot deliver the keys.
     it.plant("rpush\nRDB stream");
     let mut writer = source.client();
     ["MULTI", "SET a 1", "RPUSH list 1", "EXEC"].iter().for_each(|line| run(&mut writer, line));
@@ -275,7 +278,7 @@ fn a_server_without_indexing_reads_no_key_and_can_drop_the_index() {
     assert_eq!(ask(client, "EXISTS a"), Reply::Integer(1));
 }
 
-/// Without indexing, nothing has read the catalog before the script.
+/// Search indexing is disabled so that nothing reads the catalog before the script does.
 #[test]
 fn a_command_of_a_script_may_be_the_first_to_load_the_stored_libraries() {
     let mut server = TestServer::new().start();
@@ -288,10 +291,11 @@ fn a_command_of_a_script_may_be_the_first_to_load_the_stored_libraries() {
     assert_eq!(indexes, Reply::Array(Vec::new()));
 }
 
-/// The bytes of numbers: the finite ones, and the others.
+/// Encoded numbers, as a pair of the finite values and the non-finite ones.
 type Numbers = (Vec<Vec<u8>>, Vec<Vec<u8>>);
 
-/// Zero, the smallest, usual and largest magnitudes of a float with both signs; infinity and NaNs.
+/// Returns the edge cases of a floating-point format, each with both signs: zero, the smallest,
+/// typical and largest magnitudes, infinity and NaNs.
 fn floats(bytes: usize, mantissa_bits: u32) -> Numbers {
     let sign = 1_u64 << (8 * bytes - 1);
     let unit = 1_u64 << mantissa_bits;
@@ -312,14 +316,16 @@ fn extreme_numbers() -> [(&'static str, Numbers); 6] {
         ("FLOAT32", floats(4, 23)),
         ("FLOAT16", floats(2, 10)),
         ("BFLOAT16", floats(2, 7)),
-        // Distances have 32 bits.
+        // Distances are computed with 32-bit floats, so larger `FLOAT64` values count as
+        // non-finite.
         ("FLOAT64", (finite, wide(&[3.5e38, f64::MIN, f64::INFINITY, f64::NAN]))),
         ("INT8", bytes()),
         ("UINT8", bytes()),
     ]
 }
 
-/// The harness fails the test if the server logs a panic.
+/// Panics need no explicit check here, because the test harness fails the test if the server logs
+/// one.
 #[test]
 fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
     const KEYS: usize = 100;

@@ -1,5 +1,5 @@
-//! A server under the real limits of a container: the kernel never kills it, and its disk never
-//! refuses a write of a cache.
+//! Tests a server under real container limits: the kernel must never OOM-kill it, and a cache must
+//! never reject a write for lack of disk space.
 
 use std::path::{Path, PathBuf};
 
@@ -9,12 +9,12 @@ use super::failed_saves::write_megabytes;
 use super::index_limit::{is_refusal, write};
 use crate::small_disk::SmallDisk;
 
-/// Items or keys in a request.
+/// Number of list items or keys in each request.
 const ITEMS: usize = 10_000;
-/// An index entry for each of their items would take more than the container has.
+/// Number of requests. One index entry for each of their items would exceed the container's memory.
 const REQUESTS: usize = 800;
 
-/// A control group with a limit of memory, and a directory for the store.
+/// A cgroup with a memory limit, and a directory for the store.
 struct Container {
     group: PathBuf,
     directory: tempfile::TempDir,
@@ -39,7 +39,7 @@ impl Container {
         let group = parent.join(directory.path().file_name().unwrap());
         std::fs::create_dir(&group).unwrap();
         std::fs::write(group.join(limit), (megabytes << 20).to_string()).unwrap();
-        // The file is missing if the kernel has no swap.
+        // Ignore errors, because this file does not exist if the kernel has no swap support.
         let _ = std::fs::write(group.join(swap), "0");
         Container { group, directory }
     }
@@ -171,7 +171,8 @@ fn an_index_that_fills_its_container_refuses_writes_and_opens_again() {
     let server = container.start(&[]);
     let mut client = server.client();
     assert_eq!(client.call(&[b"DBSIZE"]).value(), Some(keys as u64));
-    // The replay has replaced the tables of the checkpoint, whose memory must not be left as holes.
+    // Log replay has replaced the index tables loaded from the checkpoint, and their memory must
+    // not remain as fragmentation.
     let unused: i64 = client.info("mem_fragmentation_bytes").parse().unwrap();
     assert!(unused < 14 << 20, "{unused}");
     for request in 0..10 {
@@ -204,7 +205,7 @@ fn a_cache_of_100_megabytes_refuses_no_write_on_a_volume_of_128() {
     assert!(matches!(keys, Reply::Integer(1900..)), "{keys:?}");
 }
 
-/// The length of the values that fill a container of 128 MiB.
+/// Length in bytes of the values used to fill a 128 MiB container.
 const VALUE: usize = 10_000;
 const KEEP_NOTHING: [&str; 4] = ["--save", "", "--appendonly", "no"];
 
@@ -219,7 +220,8 @@ fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply>
     replies.filter(Reply::has_error).collect()
 }
 
-/// Writes 80 MB, overwrites as many in a scattered order, and then writes 80 MB more.
+/// Writes 80 MB, overwrites the same amount in scattered order, and then writes another 80 MB to
+/// exceed the limit.
 fn overwrite_and_overfill(server: &TestServer, policy: &str) {
     let mut client = server.client();
     let mut keys = || client.call(&[b"DBSIZE"]).value().unwrap();
@@ -235,8 +237,9 @@ fn overwrite_and_overfill(server: &TestServer, policy: &str) {
     eventually("writes resume", || set_all(server, 0..100).is_empty());
 }
 
-/// Runs [`overwrite_and_overfill`] with and without eviction, in a container of 128 MiB whose `dir` is a
-/// tmpfs of `megabytes`. `start` gets the container, the tmpfs, and the settings of the limit.
+/// Runs [`overwrite_and_overfill`] with and without eviction, in a 128 MiB container whose `dir` is
+/// a tmpfs of size `megabytes`. `start` receives the container, the tmpfs and the `maxmemory`
+/// arguments.
 fn fill_container(megabytes: u32, start: impl Fn(&Container, &SmallDisk, &[&str]) -> TestServer) {
     for policy in ["allkeys-lru", "noeviction"] {
         let container = Container::with_megabytes(128);
@@ -275,7 +278,7 @@ fn files_stay_within_the_container_if_the_volume_is_full() {
 fn files_stay_within_the_container_if_no_directory_can_be_written() {
     let read_only = "mount -t tmpfs -o ro none /var/tmp && exec /proc/self/fd/3 \"$@\"";
     fill_container(8, |container, _, limit| {
-        // The program is opened first, because the mount may hide it.
+        // Open the server binary before mounting, because the mount may hide it.
         let prelude = format!(
             "echo $$ >{}/cgroup.procs || exit 1; export TMPDIR=/proc/sys; \
              exec unshare -m sh -c '{read_only}' sh \"$@\" 3<\"$0\"",

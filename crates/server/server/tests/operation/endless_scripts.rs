@@ -1,4 +1,5 @@
-//! Scripts in `MULTI` leave the only worker free for the commands that end them.
+//! Tests that endless scripts inside `MULTI` do not block the only worker thread, which must stay
+//! free for the commands that kill them.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -11,7 +12,8 @@ use super::service::Service;
 
 const ENDLESS: &str = "EVAL 'redis.call(\"INCR\", \"half\") while true do end' 0";
 const IDLE: &str = "EVAL 'while true do end' 0";
-/// More instructions than a worker runs.
+/// A script that exceeds the instruction budget of a worker thread, and so moves to a script
+/// thread.
 const SLOW: &str = "EVAL 'for i = 1, 2000000 do end return redis.call(\"INCR\", \"n\")' 0";
 
 struct Client(Connection<TcpStream>);
@@ -163,7 +165,7 @@ fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
     assert_eq!(user.ask("ACL WHOAMI").text(), Some("ann"));
     assert!(user.ask("HIMPORT SET h fields 2").is_ok());
 
-    // The connection ends while the transaction has its subscriptions.
+    // Close the connection while the running transaction holds its subscriptions.
     user.begin(&["SUBSCRIBE more", ENDLESS]);
     operator.await_script();
     operator.ask("CLIENT KILL USER ann");

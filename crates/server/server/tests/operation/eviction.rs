@@ -1,4 +1,4 @@
-//! A cache: keys are evicted while the data exceeds `maxmemory`.
+//! Tests the server as a cache, which evicts keys while the data exceeds `maxmemory`.
 
 use aryavarth_keyspace::eviction::limit::Storing;
 use aryavarth_settings::{Bytes, EvictionPolicy};
@@ -10,21 +10,23 @@ use super::service::{Service, ask, write};
 
 const SEGMENT: u64 = 4 << 20;
 const LIMIT: u64 = 16 << 20;
-/// Length of a value.
+/// Length of each value, in bytes.
 const LENGTH: usize = 8000;
-/// Keys of which twice as many as fit are written.
+/// Number of keys to write, which is twice as many as fit within `maxmemory`.
 const KEYS: usize = 2 * LIMIT as usize / LENGTH;
 const CLIENTS: usize = 2;
 const PIPELINE: usize = 16;
 
-/// The size that the limit counts.
+/// Returns the data size in bytes that counts toward `maxmemory`, waiting until it has been
+/// computed.
 pub fn used(service: &Service) -> u64 {
     let server = service.server();
     eventually("the data is counted", || !server.data.is_counting());
     server.data.counted_bytes().unwrap()
 }
 
-/// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
+/// Writes keys with a TTL, asserting that none is rejected. Returns the peak data size observed
+/// while writing.
 fn fill(service: &Service, name: &str, keys: usize) -> u64 {
     let mut client = service.connect();
     let value = "x".repeat(LENGTH);
@@ -40,7 +42,8 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         let requests: String = (first..first + PIPELINE).map(set).collect();
         ask(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
         peak = peak.max(used(service));
-        // Writes continue until the thread of the eviction notices the excess, and it may be late.
+        // Wait for backpressure to start, because writes continue until the eviction thread notices
+        // the excess, and that thread may be delayed.
         eventually("a large excess makes writes wait", || {
             used(service) <= LIMIT + SEGMENT / 2
                 || service.server().data.storing() == Storing::Waiting
@@ -49,7 +52,8 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
     peak
 }
 
-/// Writes more than fits, with several clients at once.
+/// Writes more data than fits from several concurrent clients, and checks that data size and disk
+/// usage stay bounded.
 fn check_limits(service: &Service, policy: &str) {
     let names = (0..CLIENTS).map(|client| format!("{policy}:{client}"));
     let names: Vec<String> = names.collect();
@@ -62,7 +66,7 @@ fn check_limits(service: &Service, policy: &str) {
     });
     assert!(peak > LIMIT, "{policy}: the data never reached the limit");
     assert!(peak <= LIMIT + SEGMENT, "{policy}: {peak} bytes");
-    // Also while clients go on to write.
+    // Disk usage must return within its bound even while clients keep writing.
     eventually(&format!("{policy}: the disk use stays"), || {
         fill(service, "more", PIPELINE);
         service.disk_use() <= LIMIT * 3 / 2 + 2 * SEGMENT
@@ -75,7 +79,7 @@ fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
     let service = Service::start(&[("maxmemory", &limit), ("maxmemory-policy", "allkeys-lru")]);
     let size = fill(&service, "key", 10 * PIPELINE);
     let data = &service.server().data;
-    // Nothing is evicted while the queue is locked.
+    // Lock the write queue to prevent any eviction.
     let queue = data.lock_queue(QueueId::FIRST);
     data.set_only_limit(Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
     assert_eq!(data.storing(), Storing::Waiting);
@@ -111,7 +115,8 @@ fn the_policy_of_the_file_is_followed() {
     check_limits(&Service::start_with(&file), "allkeys-random");
 }
 
-/// The newest record of a large collection, or of a value with another deadline, is short.
+/// Eviction must not judge a key's size by its newest record, which is short for a large collection
+/// or after a TTL change.
 #[test]
 fn no_more_is_evicted_than_necessary() {
     let values = "redis.call('SET', i, string.rep('x', 100000))";
@@ -141,7 +146,8 @@ fn no_more_is_evicted_than_necessary() {
     }
 }
 
-/// Otherwise each compaction would evict as much as it copies.
+/// If the temporary copies made by compaction counted toward `maxmemory`, each compaction would
+/// evict as much data as it copies.
 #[test]
 fn copies_of_compaction_do_not_count_towards_the_limit() {
     let service = Service::start(&[("maxmemory", "1gb")]);
@@ -193,7 +199,8 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
 fn outdated_victims_do_not_make_a_cache_refuse_writes() {
     let service = Service::start(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")]);
     let server = service.server();
-    // The first round chooses all keys, and evicts one. The second one finds the others written again.
+    // The first round selects all keys as eviction candidates and evicts one. The second finds that
+    // the remaining candidates have been rewritten.
     for _ in 0..2 {
         fill(&service, "key", 320);
         let limit = used(&service) - 1;

@@ -1,4 +1,5 @@
-//! A save that is due either happens or fails visibly, and never leaves an outdated `dump.rdb`.
+//! Tests that a required save either succeeds or fails visibly, and never leaves an outdated
+//! `dump.rdb` behind.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use super::saving::{has, info, original};
 use super::service::Service;
 use crate::small_disk::SmallDisk;
 
-/// Makes saves fail, by taking the name of their temporary file.
+/// Makes saves fail by creating a directory with the name of their temporary file.
 fn block_saves(path: &Path) {
     fs::create_dir(path.join("dump.rdb.tmp")).unwrap();
 }
@@ -79,7 +80,7 @@ fn a_start_after_a_failed_shutdown_serves_the_store_and_saves_at_once() {
         assert_eq!(server.terminate(), Some(6));
         assert_set_aside(path);
         if is_list_outdated {
-            // As if the volume had been too full to update it.
+            // Restore the old `known-files` list, as if the volume had been too full to update it.
             fs::write(&list, known).unwrap();
         }
         let service = Service::start_with_redis_options(path, &[]);
@@ -131,7 +132,8 @@ fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() 
     for part in ["MiB free", "rm -r '"] {
         assert!(refusal.contains(part), "{refusal}");
     }
-    // The setting alone is no confirmation, because the seed may be there only as the file was missing.
+    // The setting alone does not count as confirmation, because the seed file may have been copied
+    // in only because `dump.rdb` was missing.
     let setting = [("keep-replaced-data", "no")];
     let refusal = Service::open_in(path, as_redis(), &setting).err().unwrap().to_string();
     assert!(refusal.contains("segments to another directory"), "{refusal}");
@@ -218,7 +220,7 @@ fn a_replica_saves_the_data_that_has_replaced_its_own() {
     eventually("a save", || has(&directory.path().join("dump.rdb"), "of-the-primary"));
 }
 
-/// Writes keys with 100 kB each, which do not compress.
+/// Writes `megabytes` MB of incompressible data, as keys of 100 kB each.
 pub fn write_megabytes(client: &mut Connection, prefix: &str, megabytes: usize) {
     let mut state = 1_u64;
     let next = |_| {
@@ -262,7 +264,8 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     let mut connection = client(&service);
     redis::pipe().cmd("SAVE").cmd("BGREWRITEAOF").exec(&mut connection).unwrap();
     eventually("the rewrite", || info(&mut connection, "aof_rewrite_in_progress") == "0");
-    // A tiny file could fit into the few blocks that become free during a shutdown.
+    // Write a large value, because a tiny RDB file could fit into the few blocks that are freed
+    // during shutdown.
     let () = connection.set("new", "x".repeat(2 << 20)).unwrap();
     disk.fill();
     service.end().unwrap_err();

@@ -1,4 +1,5 @@
-//! No name or text that a client chooses reaches a file of the server.
+//! Tests that clients cannot use names or text of their choice to overwrite the server's files or
+//! inject content into them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -20,7 +21,7 @@ const OWN_NAMES: [&str; 8] = [
     "..",
 ];
 
-/// The first line of the reply.
+/// Sends a command on a new connection and returns the first line of the reply.
 fn call(service: &Service, words: &[&str]) -> String {
     let mut stream = service.connect();
     let mut line = String::new();

@@ -1,4 +1,5 @@
-//! Replicas follow the server. These tests play them; those of `generated` use a second server.
+//! Tests the server as a replication primary. These tests act as the replica themselves, whereas
+//! those in `generated` use a second server.
 
 mod generated;
 mod resuming;
@@ -33,7 +34,7 @@ fn info(client: &mut Connection, name: &str) -> String {
     value.unwrap().to_owned()
 }
 
-/// The connection of a replica.
+/// A fake replica: a raw connection that tracks its replication ID and offset.
 struct Replica {
     input: BufReader<TcpStream>,
     id: String,
@@ -50,7 +51,7 @@ impl Replica {
         (replica, answer)
     }
 
-    /// Begins with a snapshot, and skips it.
+    /// Connects with a full resynchronization and discards the snapshot.
     fn begin(service: &Service) -> Replica {
         let (mut replica, answer) = Replica::connect(service, "? -1");
         let (id, offset) = answer.strip_prefix("+FULLRESYNC ").unwrap().split_once(' ').unwrap();
@@ -76,19 +77,20 @@ impl Replica {
         line.trim_end().to_owned()
     }
 
-    /// The next line that is no heartbeat.
+    /// Returns the next line, skipping the empty lines that serve as heartbeats.
     fn answer(&mut self) -> String {
         std::iter::repeat_with(|| self.line()).find(|line| !line.is_empty()).unwrap()
     }
 
-    /// The next command but `PING`, with spaces between its words. They must be lines.
+    /// Returns the next replicated command other than `PING`, with its arguments joined by spaces.
+    /// The arguments must not contain line breaks.
     fn command(&mut self) -> String {
         let count = self.line().strip_prefix('*').unwrap().parse().unwrap();
         let words: Vec<String> = (0..count).map(|_| (self.line(), self.line()).1).collect();
         if words == ["PING"] { self.command() } else { words.join(" ") }
     }
 
-    /// Checks the next commands, which are separated by commas.
+    /// Asserts that the next replicated commands match the comma-separated list.
     #[track_caller]
     fn expect(&mut self, commands: &str) {
         let found: Vec<String> = commands.split(", ").map(|_| self.command()).collect();
@@ -221,7 +223,7 @@ fn what_expires_or_is_evicted_is_deleted() {
         ("HPEXPIRE large 20 FIELDS 1 a", "HDEL large a"),
     ] {
         let _: redis::Value = run(&mut user, command);
-        // `RESTORE` is no text.
+        // Read raw bytes, because the stream may contain the binary payload of `RESTORE`.
         let mut seen = Vec::new();
         let wanted = removal.split(' ').collect::<Vec<_>>();
         while !seen.iter().rev().step_by(2).take(wanted.len()).eq(wanted.iter().rev()) {
@@ -299,7 +301,7 @@ fn a_replica_that_reads_nothing_is_disconnected() {
     let mut user = client(&service);
     let mut replica = Replica::begin(&service);
     let write = format!("SET a {}", "v".repeat(1 << 19));
-    // Half of the clients' memory, the backlog, and the buffers of the sockets.
+    // Write enough to exceed half of `maxmemory-clients` plus the backlog and the socket buffers.
     (0..80).for_each(|_| run(&mut user, &write));
     eventually("it is dropped", || info(&mut user, "connected_slaves") == "0");
     assert!(info(&mut user, "repl_backlog_histlen").parse::<u64>().unwrap() < 2 << 20);
@@ -328,7 +330,7 @@ fn a_replica_that_may_lack_a_module_is_refused() {
     replica.expect("BF.INSERT new CAPACITY 100 ERROR 0.01 EXPANSION 2 ITEMS a, EXEC");
 }
 
-/// The answer to a `PSYNC` that is sent as soon as the port is open.
+/// Sends `PSYNC` as soon as the port accepts connections, and returns the reply.
 fn first_answer(port: u16) -> String {
     let stream =
         eventually_some("the server listens", || TcpStream::connect(("127.0.0.1", port)).ok());
@@ -366,7 +368,7 @@ fn a_replica_that_sends_sync_needs_no_acknowledgements() {
     replica.input.read_exact(&mut snapshot).unwrap();
     let () = run(&mut user, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
-    // One acknowledgement promises no further ones.
+    // A single acknowledgement must not make the primary expect further ones and time out.
     replica.acknowledge();
     std::thread::sleep(Duration::from_millis(1500));
     let () = run(&mut user, "SET b 2");
@@ -387,7 +389,7 @@ fn the_copy_of_a_nearly_empty_filter_is_described_by_its_chunks() {
         "BF.ADD large item",
         "EXPIRE large 10000",
         "COPY large large2",
-        // Its first chunk belongs to both layers.
+        // The first chunk of this Bloom filter spans both of its layers.
         "BF.RESERVE layers 0.01 100 EXPANSION 10000",
         &format!("BF.MADD layers {}", items.join(" ")),
         "COPY layers layers2",

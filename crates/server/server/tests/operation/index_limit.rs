@@ -1,13 +1,14 @@
-//! The index stays within its memory. `index-memory` stands for the limit of a container.
+//! Tests that the key index stays within its memory limit. The `index-memory` setting stands in for
+//! a container's limit.
 
 use aryavarth_keyspace::eviction::room::INDEX_ENTRY;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use crate::embedded::Embedded;
 
-/// The entries that the index has room for.
+/// Number of entries that fit in the index.
 const ROOM: u64 = 12_000;
-/// Elements that a write adds. Their records count as 3000 entries.
+/// Number of elements that each write adds. Their records count as 3000 index entries.
 const ELEMENTS: usize = 1000;
 const CACHE: &[(&str, &str)] = &[("maxmemory", "32mb"), ("maxmemory-policy", "allkeys-lru")];
 
@@ -18,7 +19,8 @@ fn start(settings: &[(&str, &str)]) -> (Embedded, Connection) {
     (server, client)
 }
 
-/// Writes elements that are too long for blocks to the collection `key`, or tiny keys that begin with `key`.
+/// Adds `count` elements that are too long for blocks to the collection `key`. With `MSET`, it
+/// instead writes `count` tiny keys prefixed with `key`.
 pub fn write(client: &mut Connection, command: &str, key: &str, count: usize) -> Reply {
     let element = |number: usize| match command {
         "MSET" => vec![format!("{key}:{number}"), "1".to_owned()],
@@ -45,7 +47,7 @@ fn set_room(server: &Embedded, client: &mut Connection, entries: u64) {
     eventually("the limit applies", || server.server().data.index_memory().1 == bytes);
 }
 
-/// Writes `count` lists without a refusal, as the limit applies only afterwards.
+/// Overfills the index by writing `count` lists under a raised limit and then restoring the limit.
 fn overfill(server: &Embedded, client: &mut Connection, count: usize) {
     set_room(server, client, 100 * ROOM);
     for list in 0..count {
@@ -137,7 +139,7 @@ fn a_change_stream_does_not_empty_a_cache() {
 #[test]
 fn a_replica_drops_its_old_data_if_the_index_cannot_hold_both() {
     let source = Embedded::start(TestServer::new().with_port().set("durability", "os"));
-    // Long values, so that the snapshot has several batches.
+    // Use long values, so that the snapshot is loaded in several batches.
     let mut writer = source.client();
     let value = [7; 4000];
     for key in 0..1000 {

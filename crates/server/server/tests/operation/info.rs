@@ -1,4 +1,5 @@
-//! `INFO` and `MEMORY STATS` report measurements, and their related fields agree.
+//! Tests that `INFO` and `MEMORY STATS` report real measurements, and that related fields are
+//! consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -16,7 +17,7 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Runs commands that are separated by commas, and that must succeed.
+/// Runs comma-separated commands and asserts that each one succeeds.
 #[track_caller]
 fn run(client: &mut Connection, lines: &str) {
     for line in lines.split(", ") {
@@ -29,7 +30,7 @@ fn set(client: &mut Connection, key: &str, length: usize) {
     client.call(&[b"SET", key.as_bytes(), &vec![b'x'; length]]);
 }
 
-/// The fields of `INFO` and `MEMORY STATS` at one time.
+/// A snapshot of the fields reported by `INFO` and `MEMORY STATS`.
 #[derive(Debug)]
 struct Fields(BTreeMap<String, String>);
 
@@ -37,7 +38,7 @@ impl Fields {
     fn read(client: &mut Connection) -> Fields {
         let mut fields = Fields(BTreeMap::new());
         fields.add(&client.call(&[b"INFO"]));
-        // A server that is loading refuses this command.
+        // Tolerate an error reply, because `MEMORY STATS` is rejected while the server is loading.
         fields.add(&client.ask(&["MEMORY", "STATS"]).unwrap());
         fields
     }
@@ -73,7 +74,8 @@ impl Fields {
     }
 }
 
-/// Collects the signs that each field has had. Text other than a number counts as positive.
+/// Records whether each field has been seen negative, zero or positive. Non-numeric text counts as
+/// positive.
 #[derive(Default)]
 struct Observer(BTreeMap<String, BTreeSet<Sign>>);
 
@@ -105,7 +107,7 @@ impl Observer {
         self.0.get(name).is_some_and(|signs| signs.len() > 1 || signs.contains(&Sign::Positive))
     }
 
-    /// Observes the server until each of the fields, which are separated by spaces, has changed.
+    /// Polls the server until each of the space-separated fields in `names` has changed.
     fn await_change(&mut self, server: &TestServer, names: &str) {
         for name in words(names) {
             eventually(name, || {
@@ -115,7 +117,8 @@ impl Observer {
         }
     }
 
-    /// Observes a short-lived state, by repeating commands with an `INFO` behind them in a pipeline.
+    /// Observes a short-lived state by repeatedly pipelining `lines` followed by `INFO`, until the
+    /// field `name` has changed.
     fn catch(&mut self, server: &TestServer, lines: &str, name: &str) {
         let mut client = server.client();
         let mut requests: Vec<_> = lines.split(", ").map(words).collect();
@@ -131,7 +134,8 @@ impl Observer {
     }
 }
 
-/// Returns the fields in the first column of the table under a heading of the documentation.
+/// Returns the field names in the first column of the table under `heading` in the monitoring
+/// documentation.
 fn documented(heading: &str) -> BTreeSet<String> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/monitoring.md");
     let page = std::fs::read_to_string(path).unwrap();
@@ -244,13 +248,13 @@ fn replicate(observer: &mut Observer, server: &Embedded) {
     observer.await_change(&replica, "second_repl_offset");
 }
 
-/// A replica follows a source that stops in the middle of its snapshot, and later sends a command
+/// Observes a replica whose primary stalls partway through its snapshot and later sends a command
 /// that fails.
 fn follow_a_faulty_source(observer: &mut Observer) {
     let source = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("127.0.0.1 {}", source.local_addr().unwrap().port());
     let replica = Embedded::start(TestServer::new().set("replicaof", address));
-    // The first connection asks for the `INFO` of the source.
+    // The replica's first connection only requests the primary's `INFO`.
     let (mut discovery, _) = source.accept().unwrap();
     discovery.write_all(b"$0\r\n\r\n").unwrap();
     let (mut link, _) = source.accept().unwrap();
@@ -276,7 +280,7 @@ fn save(observer: &mut Observer, server: &Embedded) {
     run(&mut server.client(), "CONFIG SET appendonly yes");
     observer.catch(server, "BGREWRITEAOF", "aof_rewrite_in_progress");
     observer.await_change(server, "aof_rewrites");
-    // These buffers are empty unless a write is in progress.
+    // Keep a writer running, because the AOF buffer fields are zero unless a write is in progress.
     std::thread::scope(|scope| {
         let (_keep_writing, stop) = mpsc::channel::<()>();
         let mut writer = server.client();
@@ -382,7 +386,8 @@ fn related_fields_agree() {
     let handshake =
         received.number("total_net_repl_input_bytes") - sent.number("total_net_repl_output_bytes");
     assert!((0.0..100.0).contains(&handshake), "{handshake}");
-    // The stream is counted once, although the replica passes it on through a local connection.
+    // The replication stream must be counted only once, even though the replica forwards it through
+    // a local connection.
     let of_clients =
         received.number("total_net_input_bytes") - received.number("total_net_repl_input_bytes");
     assert!((1.0..50_000.0).contains(&of_clients), "{of_clients}");

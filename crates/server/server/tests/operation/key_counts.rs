@@ -1,8 +1,9 @@
-//! Counts of keys are exact although writes are blind and the hashes of the keys collide.
+//! Tests that key counts are exact even when keys with colliding hashes are written blindly, that
+//! is, without reading the existing record.
 //!
-//! A blind write displaces the index entry of a colliding key until the store has verified it, so the
-//! length of the index is too low in the meantime. These stores have only 16 hashes, and no page of
-//! the log is in memory when a key is written.
+//! A blind write displaces the index entry of a colliding key until the store has verified it, so
+//! the index length is temporarily too low. To provoke this, these stores use only 16 distinct
+//! hashes, and no page of the log is in memory when a key is written.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use aryavarth_topology::{Database, ReplicationFactor, ShardCount, Sharding};
 use crate::embedded::Embedded;
 
 const KEYS: u64 = 12;
-/// The slot of the hash tag that all keys have.
+/// The hash slot of the tag `{a}`, which all keys in these tests share.
 const SLOT: &str = "15495";
 
-/// Asks the server for its number of keys in one of several ways.
+/// A function that queries the server's key count in one particular way.
 type Count = fn(&mut Connection) -> u64;
 
 fn start(setup: TestServer, start: Start) -> (Embedded, SimDisk) {
@@ -45,7 +46,7 @@ fn start_node(mode: &str, shards: Sharding) -> (Embedded, SimDisk) {
     start(setup, Start::Found { shards, factor: ReplicationFactor::Three })
 }
 
-/// Writes new keys, and checks each way to count them after each write.
+/// For each counting method, writes new keys one at a time and checks the count after every write.
 fn check((server, disk): (Embedded, SimDisk), counts: &[(&str, Count)]) {
     let mut client = server.client();
     let keyspace = server.server().data.databases().keyspace(Database::FIRST);

@@ -1,4 +1,5 @@
-//! A user sees no value of a key that it may not read, also through commands that name no key.
+//! Tests that a user can never see the value of a key that it may not read, even through commands
+//! that take no key argument.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -9,7 +10,8 @@ use aryavarth_testkit::eventually;
 use super::service::{Service, ask};
 
 const SECRET: &str = "hidden-value";
-/// Commands that would end the test, or remove what it looks for.
+/// Commands that are skipped because they would disrupt the test or erase the secret value that it
+/// looks for.
 const DISRUPTIVE: [&str; 9] = [
     "shutdown",
     "flushall",
@@ -25,7 +27,8 @@ const ARGUMENTS: [&str; 9] =
     ["", "0", "*", "-1", "? -1", "other", "OBJECT other", "BEGIN 0", "NEXT"];
 const SHOWING: [&str; 6] = ["changes", "dumpdata", "monitor", "psync", "slowlog|get", "sync"];
 
-/// A connection of a user that has sent one command with various arguments.
+/// A connection on which a user has sent one command with various arguments, and the bytes received
+/// so far.
 struct Probe {
     command: String,
     stream: TcpStream,
@@ -37,7 +40,7 @@ impl Probe {
         let mut stream = service.connect();
         ask(&mut stream, &format!("AUTH {user} x\r\nREPLCONF capa eof\r\n"), "+OK\r\n+OK\r\n");
         let requests = ARGUMENTS.map(|it| format!("{} {it}\r\n", command.replace('|', " ")));
-        // `DUMPDATA NEXT` may return nothing at first.
+        // Repeat the last request, because `DUMPDATA NEXT` may return nothing at first.
         let requests = requests.concat() + &requests[ARGUMENTS.len() - 1].repeat(8);
         stream.write_all(requests.as_bytes()).unwrap();
         stream.set_nonblocking(true).unwrap();
@@ -45,7 +48,7 @@ impl Probe {
     }
 
     fn has_seen_secret(&mut self) -> bool {
-        // It ends with `WouldBlock`.
+        // The socket is nonblocking, so this read is expected to end with `WouldBlock`.
         let _ = self.stream.read_to_end(&mut self.received);
         memchr::memmem::find(&self.received, SECRET.as_bytes()).is_some()
     }
@@ -78,7 +81,8 @@ fn no_command_shows_a_value_to_a_user_that_may_not_read_it() {
     let mut all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut client).unwrap();
     all.retain(|command| !DISRUPTIVE.contains(&command.as_str()));
     probes.extend(all.iter().map(|command| Probe::send(&service, "app", command)));
-    // These began last, so the others have had their time when these are answered.
+    // The authorized probes start last, so once they see the value, the others have had enough time
+    // to see it too.
     let mut allowed = SHOWING.map(|command| Probe::send(&service, "reader", command));
     eventually("a reader of all keys sees the value", || {
         write();

@@ -1,11 +1,12 @@
-//! The long work of one user delays neither the operator nor other users, and ends with its client.
+//! Tests that one user's long-running commands delay neither the operator nor other users, and are
+//! cancelled when their client is killed.
 //!
-//! Each server has one worker. The work of these tests would take far longer than they do, so a reply
-//! to it shows that the operator had to wait.
+//! Each server has a single worker thread. The long commands would run far longer than the tests
+//! do, so receiving a reply to one shows that the operator had to wait for it.
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-/// A path that takes many seconds for the key `doc`.
+/// A JSON path that takes many seconds to evaluate on the key `doc`.
 const COSTLY_PATH: &str = "$[?(@ =~ 'a[ab]{9000}c')]";
 const COSTLY_READ: [&str; 3] = ["JSON.GET", "doc", COSTLY_PATH];
 const ENDLESS_WRITE: [&str; 3] = ["EVAL", "redis.call('SET', 'half', 1) while true do end", "0"];
@@ -20,7 +21,8 @@ fn text(client: &mut Connection, line: &str) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// A server with the key `doc` and the users `ann` and `bob`, and the connection of its operator.
+/// Starts a server with the key `doc` and the users `ann` and `bob`. Returns it together with an
+/// operator's connection.
 fn start() -> (TestServer, Connection) {
     let server = TestServer::new().set("io-threads", 1).start();
     let mut operator = server.client();
@@ -54,7 +56,8 @@ fn await_clients(operator: &mut Connection, command: &str, count: usize) {
     });
 }
 
-/// A job is counted when it has ended.
+/// Waits until `INFO commandstats` reports `count` failed calls of `command`. A background job is
+/// counted only once it has finished.
 fn await_failures(operator: &mut Connection, command: &str, count: usize) {
     eventually(&format!("{count} calls of {command} have failed"), || {
         text(operator, "INFO commandstats").lines().any(|line| {
@@ -230,7 +233,8 @@ fn a_shutdown_refuses_the_jobs_that_wait() {
     server.kill();
 }
 
-/// A subscriber whose patterns search a long channel of `a` slowly, and in vain.
+/// Returns a subscriber with `count` patterns that are slow to compare with a long channel name of
+/// `a`s and do not match it.
 fn subscribe_slowly(server: &TestServer, count: usize) -> Connection {
     let mut subscriber = server.client();
     for number in 0..count {
@@ -322,7 +326,7 @@ fn each_command_refuses_a_pattern_that_takes_quadratic_time() {
     }
 }
 
-/// The CPU time in a `stat` file of Linux, in ticks.
+/// Returns the CPU time of the process or thread whose `/proc` directory is `path`, in clock ticks.
 #[cfg(target_os = "linux")]
 fn cpu_ticks(path: &std::path::Path) -> u64 {
     let stat = std::fs::read_to_string(path.join("stat")).unwrap();
@@ -330,7 +334,7 @@ fn cpu_ticks(path: &std::path::Path) -> u64 {
     fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
 }
 
-/// The folder of the worker's thread in `/proc`.
+/// Returns the `/proc` directory of the server's worker thread.
 #[cfg(target_os = "linux")]
 fn worker_of(server: &TestServer) -> std::path::PathBuf {
     aryavarth_testkit::eventually_some("the worker has its name", || {
@@ -348,7 +352,8 @@ fn a_worker_makes_no_copy_of_a_long_request() {
     let (server, mut client) = start();
     let worker = worker_of(&server);
     let value = vec![b'x'; LENGTH];
-    // The allocator makes a new mapping for each block of this length, so each copy costs its page faults.
+    // Detect copies by counting page faults. The allocator creates a new mapping for every block
+    // this large, so each copy faults in its pages.
     let faults = || {
         let stat = std::fs::read_to_string(worker.join("stat")).unwrap();
         stat.rsplit_once(") ").unwrap().1.split(' ').nth(7).unwrap().parse::<usize>().unwrap()

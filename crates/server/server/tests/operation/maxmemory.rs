@@ -1,4 +1,4 @@
-//! What `maxmemory` counts, and which keys each policy keeps.
+//! Tests what counts toward `maxmemory`, and which keys each eviction policy keeps.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn run<T: FromRedisValue>(client: &mut Connection, line: &str) -> T {
     reply.unwrap_or_else(|error| panic!("{line:.60}: {error}"))
 }
 
-/// Sends a command for each number, which replaces `#`.
+/// Sends `line` once for each number in the range, with `#` replaced by the number.
 fn each(client: &mut Connection, numbers: Range<usize>, line: &str) {
     for numbers in numbers.collect::<Vec<_>>().chunks(100) {
         let mut pipeline = redis::pipe();
@@ -48,7 +48,7 @@ fn text(length: usize) -> String {
     "x".repeat(length)
 }
 
-/// The sum of `MEMORY USAGE` over all keys.
+/// Returns the sum of `MEMORY USAGE` over all keys.
 fn usage(client: &mut Connection) -> u64 {
     let mut bytes = 0;
     for database in [3, 0] {
@@ -109,7 +109,8 @@ fn a_count_beside_writers_and_compaction_is_exact() {
 
 #[test]
 fn lists_count_no_more_than_in_redis() {
-    // Redis needs 12 bytes for each item, and a record has 64.
+    // Each list item must count as the 12 bytes that Redis needs for it, not as the 64 bytes of a
+    // record.
     let (service, mut client) = start("300kb", "allkeys-lru");
     let items: Vec<String> = (0..1200).map(|number| format!("item:{number:05}")).collect();
     each(&mut client, 0..20, &format!("RPUSH list# {}", items.join(" ")));
@@ -142,7 +143,8 @@ fn deleted_collections_evict_nothing() {
     assert_eq!(count(&mut client, "other"), 2000);
 }
 
-/// The keys to keep are the oldest ones, next to each other, and in another database.
+/// To make eviction as hard as possible, the keys that must be kept are the oldest ones, adjacent
+/// to each other, and in another database.
 #[test]
 fn each_policy_keeps_what_its_name_promises() {
     let value = text(500);

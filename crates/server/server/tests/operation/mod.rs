@@ -1,4 +1,5 @@
-//! The server as its operator sees it: TLS, admin endpoint, many clients.
+//! Tests the server from an operator's point of view, including TLS, the admin endpoint, and large
+//! numbers of clients.
 
 mod admin;
 mod certificates;

@@ -1,7 +1,8 @@
-//! The data of a Redis 7.0 in the directory of the server: loaded at the first start, and written by `SAVE`.
+//! Tests Redis 7.0 data files in the server's directory: they are loaded on first startup and
+//! written by `SAVE`.
 //!
-//! `tests/redis-7.0` has the files that it left: `dump.rdb` has all data, `appendonlydir` the same and how it came
-//! about.
+//! `tests/redis-7.0` contains files written by a real Redis. `dump.rdb` holds all the data, and
+//! `appendonlydir` holds the same data along with the commands that produced it.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,7 +15,7 @@ use redis::{Commands, Connection};
 
 use super::service::Service;
 
-/// Copies files of Redis into a new directory.
+/// Creates a temporary directory that contains copies of the named Redis fixture files.
 pub fn directory(names: &[&str]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for name in names {
@@ -36,14 +37,14 @@ pub const APPEND_ONLY: &[&str] = &[
     "appendonlydir/appendonly.aof.2.incr.aof",
 ];
 
-/// A client, once the data is loaded.
+/// Waits until the server has loaded its data, and returns a client connection.
 pub fn client(service: &Service) -> Connection {
     eventually("the data is loaded", || !service.server().loading.is_active());
     let url = format!("redis://127.0.0.1:{}/", service.port);
     redis::Client::open(url).unwrap().get_connection().unwrap()
 }
 
-/// Everything that the files have.
+/// Reads back all the data contained in the fixture files.
 fn contents(client: &mut Connection) -> Vec<String> {
     const READS: [&str; 13] = [
         "DBSIZE",
@@ -88,7 +89,8 @@ fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
     assert_eq!(now.unwrap(), before.unwrap());
 }
 
-/// As after a Redis has continued from a file that lacked writes.
+/// Simulates a Redis that took over from an RDB file lacking some of the store's writes, and then
+/// saved writes of its own.
 #[test]
 fn diverged_histories_stop_the_start() {
     let directory = directory(DUMP);
@@ -98,7 +100,7 @@ fn diverged_histories_stop_the_start() {
     let service = start();
     let () = client(&service).set("here", 1).unwrap();
     drop(service);
-    // A copy of the volume changes only the times.
+    // Copying the volume changes only the modification times, which must not count as divergence.
     let hour = Duration::from_secs(3600);
     for copied in [&file, &path.join("segments/known-files.anchor")] {
         fs::File::open(copied).unwrap().set_modified(SystemTime::now() + hour).unwrap();
@@ -126,7 +128,7 @@ fn folders_of_other_programs_are_no_store() {
         fs::create_dir(directory.path().join(name)).unwrap();
     }
     fs::write(directory.path().join("logs/access.log"), "GET /\n").unwrap();
-    // It could also be that of an early store.
+    // This file name could also belong to the log of a store in an early format.
     fs::write(directory.path().join("logs/1.log"), "").unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     assert_eq!(client(&service).get::<_, String>("string").unwrap(), "value");
@@ -193,7 +195,7 @@ fn a_rewritten_file_keeps_the_pending_ids_of_deleted_entries() {
         "XGROUP CREATE s g 1-2",
         "XCLAIM s g c 0 1-0 TIME 5 RETRYCOUNT 1 JUSTID FORCE",
         "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 JUSTID FORCE",
-        // Redis logs this when it drops such an id.
+        // Redis logs this form of `XCLAIM` when it drops the pending ID of a deleted entry.
         "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 FORCE JUSTID LASTID 1-2",
     ] {
         log.extend(redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).get_packed_command());
@@ -269,7 +271,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
         let found = ["string", "k1", "k2"].map(|key| connection.exists::<_, bool>(key).unwrap());
         (found, service)
     };
-    // An append-only file with a key that is too long, and a place that is corrupt.
+    // Build an append-only file that contains an overlong key and a corrupt command.
     let log = directory(APPEND_ONLY);
     let path = log.path().join(APPEND_ONLY[2]);
     let mut file = fs::OpenOptions::new().append(true).open(path).unwrap();
@@ -281,7 +283,8 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
     eventually("the server stops", || service.server().data.shutdown().is_requested());
     let error = service.end().unwrap_err().to_string();
     assert!(error.contains("the key has 70000 bytes"), "{error}");
-    // The rest of a file is never skipped: its keys cannot be counted.
+    // Even with `skip-unreadable`, the remainder of a corrupt file is never skipped, because the
+    // lost keys could not be counted.
     let refusal = |directory: &tempfile::TempDir| {
         let options = [&["skip-unreadable", "yes"][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
@@ -304,7 +307,7 @@ fn an_interrupted_load_begins_again() {
     let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
     let () = client(&service).set("half", "loaded").unwrap();
     drop(service);
-    // As after a crash during the load.
+    // Recreate the marker file that a crash during the load would leave behind.
     fs::write(directory.path().join("loading-redis-data"), "").unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     let mut connection = client(&service);
@@ -329,7 +332,7 @@ fn save_writes_a_file_with_everything() {
     assert_eq!(connection.lindex::<_, u32>("long", -1).unwrap(), 4999);
 }
 
-/// Sends a line, and returns the answer.
+/// Sends an inline command and returns the first line of the reply.
 pub fn ask(client: &mut BufReader<TcpStream>, line: &str) -> String {
     client.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
     let mut answer = String::new();
@@ -337,12 +340,12 @@ pub fn ask(client: &mut BufReader<TcpStream>, line: &str) -> String {
     answer.trim_end().to_owned()
 }
 
-/// The snapshot that `redis-cli --rdb` gets.
+/// Sends `request` and returns the RDB snapshot, received in the same way as by `redis-cli --rdb`.
 pub fn receive_snapshot(client: &mut BufReader<TcpStream>, request: &str) -> Vec<u8> {
     let answer = ask(client, request);
     let mark = answer.strip_prefix("$EOF:").unwrap_or_else(|| panic!("{answer}"));
     let mut snapshot = Vec::new();
-    // The server closes the connection after the mark.
+    // The server closes the connection after the EOF marker.
     client.read_to_end(&mut snapshot).unwrap();
     assert!(snapshot.ends_with(mark.as_bytes()) && mark.len() == 40);
     snapshot.truncate(snapshot.len() - mark.len());
@@ -354,7 +357,7 @@ fn a_client_receives_a_snapshot() {
     let first = directory(DUMP);
     let service = Service::start_in(first.path()).unwrap();
     let mut connection = client(&service);
-    // More than the buffers of a connection have room for.
+    // Use a value larger than the connection's buffers.
     let long = "x".repeat(8 << 20);
     let () = connection.set("long", &long).unwrap();
     let before = contents(&mut connection);
@@ -378,7 +381,8 @@ fn a_client_receives_a_snapshot() {
     assert!(functions.windows(5).any(|part| part == b"hello"));
 }
 
-/// The receiver reads nothing while the data changes, so the server has sent only the first database by then.
+/// The receiver reads nothing while the data is modified, so the snapshot is still stalled in the
+/// first database when the second one changes.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_is_of_one_moment() {
@@ -388,7 +392,7 @@ fn a_snapshot_is_of_one_moment() {
         let words: Vec<&str> = line.split(' ').collect();
         redis::cmd(words[0]).arg(&words[1..]).query::<redis::Value>(connection).unwrap()
     };
-    // More than the buffers of a connection have room for, also if it is compressed.
+    // Use random data, so that the value exceeds the connection's buffers even after compression.
     let mut random = fastrand::Rng::with_seed(1);
     let long: Vec<u8> = (0..2 << 20).flat_map(|_| random.u64(..).to_le_bytes()).collect();
     let () = connection.set("long", long).unwrap();
@@ -430,7 +434,7 @@ fn a_snapshot_is_of_one_moment() {
 fn a_client_that_leaves_ends_its_snapshot() {
     let service = Service::start(&[]);
     let () = client(&service).set("long", "x".repeat(8 << 20)).unwrap();
-    // More than there may be at the same time.
+    // Start and abandon more snapshot transfers than may run concurrently.
     for _ in 0..10 {
         let mut receiver = BufReader::new(service.connect());
         assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
@@ -445,7 +449,8 @@ fn shutdown_writes_an_rdb_file_only_if_asked() {
         let service = Service::start_in(directory.path()).unwrap();
         let mut connection = client(&service);
         let () = connection.set("key", "value").unwrap();
-        // The server closes the connection.
+        // `SHUTDOWN` yields an error here because the server closes the connection without
+        // replying.
         redis::cmd("SHUTDOWN").arg(options).exec(&mut connection).unwrap_err();
         assert!(service.server().data.shutdown().is_requested());
         drop(service);

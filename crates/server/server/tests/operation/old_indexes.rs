@@ -1,7 +1,7 @@
-//! The search indexes in the files of a Redis Stack are created at the first start.
+//! Tests that the search indexes defined in Redis Stack data files are created on first startup.
 //!
-//! The modules of these releases have written the files in `tests/redis-stack-*`, after the commands
-//! in the text file of the same name.
+//! The files in `tests/redis-stack-*` were written by those Redis Stack releases after running the
+//! commands in the text file of the same name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,8 @@ fn definition(client: &mut Connection, name: &str) -> Vec<(String, Value)> {
     info
 }
 
-/// Compares the indexes of a server with those that the commands of a file create.
+/// Asserts that a server's search indexes match those created by running the commands in the file
+/// `commands`.
 fn assert_same_indexes(loaded: &mut Connection, commands: &Path, aliases: &[&str]) {
     let model = Service::start(&[]);
     let mut model = client(&model);
@@ -64,7 +65,7 @@ fn an_rdb_file_brings_the_same_indexes_as_its_commands() {
         let mut loaded = client(&service);
         assert_same_indexes(&mut loaded, &fixture(release, "indexes.txt"), &["library", "shelf"]);
         assert!(run(&mut loaded, "FT.SEARCH json @tags:{a\\,b}").unwrap().contains("user:1"));
-        // `FT.INFO` does not show this option.
+        // Use `FT._DUMP`, because `FT.INFO` does not show the `EF_RUNTIME` option.
         let dump: Vec<Vec<String>> = redis::cmd("FT._DUMP").query(&mut loaded).unwrap();
         assert!(dump.concat().join(" ").contains("EF_RUNTIME 33"));
     }
@@ -106,7 +107,8 @@ fn an_unknown_encoding_stops_the_start() {
     assert!(error.contains(wanted), "{error}");
 }
 
-/// A Redis that has followed this server has definitions among its libraries.
+/// The order matters because a Redis that has replicated from this server holds index definitions
+/// among its function libraries.
 #[test]
 fn indexes_follow_the_libraries_also_in_a_file_without_keys() {
     let whole = fs::read(fixture("7.4", APPEND_ONLY[1])).unwrap();

@@ -1,4 +1,5 @@
-//! An RDB file that an operator puts beside a store: it is loaded, or the start is refused.
+//! Tests RDB files that an operator places next to an existing store: either the file is loaded, or
+//! the server refuses to start.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,8 @@ const NO_SAVE: &[&[&str]] = &[&["save", ""]];
 pub const APPENDS: &[&[&str]] = &[&["appendonly", "yes"]];
 const NOSAVE: &str = "SHUTDOWN NOSAVE";
 
-/// Starts a server, runs commands, and stops it. Returns the keys that it had at the start.
+/// Starts a server, runs the commands, and stops it. Returns the keys that existed at startup,
+/// sorted and separated by spaces.
 pub fn serve(path: &Path, options: &[&[&str]], lines: &[&str]) -> String {
     let service = Service::start_with_redis_options(path, options);
     let mut client = client(&service);
@@ -34,7 +36,7 @@ pub fn serve(path: &Path, options: &[&[&str]], lines: &[&str]) -> String {
     keys.join(" ")
 }
 
-/// The RDB file of another store, with the key `backup`.
+/// Returns an RDB file saved by an unrelated store, containing only the key `backup`.
 fn backup() -> Vec<u8> {
     let directory = directory(&[]);
     serve(directory.path(), &[], &["SET backup 1", "SAVE"]);
@@ -48,7 +50,7 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     }
 }
 
-/// As `cp -R` does.
+/// Copies a directory recursively, like `cp -R`.
 pub fn copy(from: &Path, to: &Path) {
     for (file, bytes) in files(from) {
         let target = to.join(file.strip_prefix(from).unwrap());
@@ -69,7 +71,7 @@ fn assert_refused(path: &Path, sources: Sources, settings: &[(&str, &str)], advi
     assert!(files(path) == before, "a refusal changed the directory");
 }
 
-/// The keys of the stores that loads have replaced.
+/// Returns the keys of each store that was set aside when a loaded file replaced it.
 fn earlier_stores(path: &Path) -> Vec<String> {
     let folders = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let keys = |folder: PathBuf| {
@@ -229,7 +231,8 @@ fn a_directory_that_is_restored_in_place_has_all_writes() {
     serve(path, &[], &["SET a 1", "SAVE", "SET b 1", NOSAVE]);
     let backup = files(path);
     serve(path, &[], &["SET c 1"]);
-    // As `rsync -a --delete` does.
+    // Restore the backup in place, touching only the files that differ, as `rsync -a --delete`
+    // does.
     let present = files(path);
     for file in present.keys().filter(|file| backup.get(*file) != present.get(*file)) {
         fs::remove_file(file).unwrap();
@@ -284,7 +287,7 @@ fn removed_files_empty_only_a_server_that_had_saved_everything() {
     assert_eq!(earlier_stores(path), ["a"]);
     fs::remove_file(&file).unwrap();
     assert_refused(path, as_redis(), &[], "dump.rdb was removed");
-    // Under its own name, the server does not depend on the file.
+    // When it is not started as `redis-server`, the server does not require the RDB file.
     drop(Service::start_in(path).unwrap());
     assert_eq!(serve(path, APPENDS, &[]), "b c");
     fs::remove_dir_all(path.join("appendonlydir")).unwrap();
@@ -319,13 +322,15 @@ fn a_file_that_a_client_has_received_is_a_backup_only_if_it_comes_later() {
 
 fn refresh_list(server: &TestServer) {
     let mut client = BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
-    // A new name refreshes the list, as each minute does.
+    // Changing `dbfilename` refreshes the list of known files, which otherwise happens once a
+    // minute.
     for line in ["CONFIG SET dbfilename other.rdb", "CONFIG SET dbfilename dump.rdb"] {
         assert_eq!(ask(&mut client, line), "+OK");
     }
 }
 
-/// Starts a server, writes `a`, fetches the file `backup`, and writes `b`.
+/// Starts a server, writes the key `a`, downloads a snapshot to the file `backup`, and then writes
+/// the key `b`.
 fn fetch_between_writes(path: &Path, is_old: bool) -> (TestServer, Vec<u8>) {
     let server = TestServer::new()
         .with_port()
@@ -542,7 +547,7 @@ fn a_renamed_file_of_a_third_server_says_nothing_about_the_owner_of_a_store() {
     serve(path, APPENDS, &["SET a 1"]);
     named("b.rdb", &["SET b 1", NOSAVE]);
     named("c.rdb", &["SET c 1", NOSAVE]);
-    // As after two rewrites of the same data within one second.
+    // Renumber the base file, as two rewrites of the same data within one second would.
     let base = |number| path.join(format!("appendonlydir/appendonly.aof.{number}.base.rdb"));
     fs::rename(base(1), base(2)).unwrap();
     assert_eq!(["b.rdb", "new.rdb", "c.rdb"].map(|name| named(name, &[])), ["b", "", "c"]);

@@ -1,4 +1,4 @@
-//! Options of Redis whose effect a golden script cannot show.
+//! Tests Redis configuration options whose effects cannot be shown by a golden script.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -93,7 +93,7 @@ fn clients_learn_the_availability_zone() {
 
 #[test]
 fn the_socket_gets_its_group_or_the_start_fails() {
-    // Only root can give a file to a group of which it is no member.
+    // Only root can assign a file to a group that it does not belong to.
     let is_root = rustix::process::geteuid().is_root();
     let group = if is_root { 1 } else { rustix::process::getegid().as_raw() };
     let server = TestServer::new().set("unixsocketgroup", group).start();

@@ -1,10 +1,13 @@
-//! Files that Redis 7.0.15, Redis 8.8.0 and Valkey 9.1.0 wrote, in `tests/releases`.
+//! Tests compatibility with the files in `tests/releases`, which were written by Redis 7.0.15,
+//! Redis 8.8.0 and Valkey 9.1.0.
 //!
-//! - `NAME.conf`: `DEBUG CONFIG-REWRITE-FORCE-ALL`, which writes all options, also hidden ones.
-//! - `NAME.acl`: `ACL SAVE`. The user `all` is allowed each command and category by name, and `none`
-//!   is denied each.
-//! - `arrays.rdb`: 1,000 strings, three arrays and a vector set.
-//! - `producers.rdb`: the stream `s` with two ids of producers, `tuned` after `XCFGSET`, and `plain`.
+//! - `NAME.conf` comes from `DEBUG CONFIG-REWRITE-FORCE-ALL`, which writes all options, including
+//!   hidden ones.
+//! - `NAME.acl` comes from `ACL SAVE`. The user `all` is granted every command and category by
+//!   name, and `none` is denied each of them.
+//! - `arrays.rdb` contains 1,000 strings, three arrays and a vector set.
+//! - `producers.rdb` contains three streams: `s` with two producer IDs, `tuned` after `XCFGSET`,
+//!   and `plain`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -127,7 +130,8 @@ fn a_skipped_command_does_not_discard_its_transaction() {
 #[test]
 fn idempotent_producers_are_loaded() {
     let mut commands = Vec::new();
-    // The second command is a duplicate, although its message has expired by now.
+    // The second `XADD` must be treated as a duplicate, even though its idempotency record has
+    // expired by now.
     for line in ["XADD s IDMP p i 1-0 a 1", "XADD s IDMP p i * a 1", "XADD s IDMPAUTO q 2-0 a 2"] {
         let words: Vec<&str> = line.split(' ').collect();
         commands.extend(redis::cmd(words[0]).arg(&words[1..]).get_packed_command());

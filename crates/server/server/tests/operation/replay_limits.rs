@@ -1,4 +1,5 @@
-//! No limit of clients applies to the commands of a file or a source.
+//! Tests that client limits do not apply to commands replayed from a data file or received from a
+//! primary.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use redis::{Connection, Pipeline, RedisResult};
 
 use super::service::{Service, TIMEOUT};
 
-/// Each limit as lines of a `redis.conf`.
+/// The limits to test, each given as lines of a `redis.conf`.
 const LIMITS: &[&[&str]] = &[
     &["max-arguments 16"],
     &["max-multi-commands 1"],
@@ -21,13 +22,13 @@ const LIMITS: &[&[&str]] = &[
     &["user default off"],
     &["user default on nopass ~other +get"],
 ];
-/// Limits that a connected client sets.
+/// Commands with which a connected client imposes further limits at runtime.
 const COMMANDS: &[&str] = &["CLIENT PAUSE 100000 WRITE", "CONFIG SET maxclients 1"];
 
 const LONG: usize = 3 << 19;
 const MANY: usize = 500;
 
-/// Writes that exceed each limit. The names of their keys begin with `prefix`.
+/// Returns a pipeline of writes that together exceed every limit. Their keys start with `prefix`.
 fn writes(prefix: &str) -> Pipeline {
     let key = |name| format!("{prefix}{name}");
     let mut writes = redis::pipe();
@@ -58,13 +59,13 @@ fn start(directory: &Path, limit: &[&str]) -> Service {
 fn client(service: &Service) -> Connection {
     let url = format!("redis://reader:secret@127.0.0.1:{}/", service.port);
     let server = redis::Client::open(url).unwrap();
-    // `timeout 1` may close the connection of a slow client during its login.
+    // Retry, because `timeout 1` may close the connection of a slow client during login.
     let client = eventually_some("a client logs in", || server.get_connection().ok());
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
 }
 
-/// Repeats `request` on a new connection if `timeout 1` has closed this one.
+/// Runs `request`, reconnecting and retrying if `timeout 1` has closed the connection.
 fn reconnecting<T>(
     service: &Service,
     connection: &mut Connection,
@@ -84,7 +85,7 @@ fn run(client: &mut Connection, line: &str) -> RedisResult<String> {
     redis::cmd(words[0]).arg(&words[1..]).query(client)
 }
 
-/// The ID of the connection of the replica at its source.
+/// Returns the client ID of the replica's connection on its primary.
 fn link_id(source: &mut Connection) -> String {
     let clients = run(source, "CLIENT LIST").unwrap();
     let link =
@@ -135,7 +136,8 @@ fn a_source_is_followed_under_each_limit() {
         await_writes("snapshot-");
         let link = link_id(&mut writer);
         if limit == ["timeout 1"] {
-            // Gives the replica time to close its idle link.
+            // Wait long enough for the replica to close the idle replication link, should it
+            // wrongly apply the timeout.
             std::thread::sleep(Duration::from_millis(2500));
         }
         writes("stream-").exec(&mut writer).unwrap();

@@ -1,4 +1,4 @@
-//! The server follows a Redis, which these tests play.
+//! Tests the server as a replica of Redis. The tests themselves act as the Redis primary.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,11 +15,12 @@ const SET_A: &str = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
 const SET_B: &str = "*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n";
 const GETACK: &str = "*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
-/// A connection of the server to its source.
+/// The fake primary's end of a replication connection from the server.
 struct Replica(BufReader<TcpStream>);
 
 impl Replica {
-    /// Waits for a connection, and for the `PSYNC` that ends the greeting. Returns its arguments.
+    /// Accepts a connection and answers the handshake up to `PSYNC`. Returns the connection and the
+    /// arguments of `PSYNC`.
     fn accept(listener: &TcpListener) -> (Replica, String) {
         let accept = || Replica(BufReader::new(listener.accept().unwrap().0));
         let mut replica = accept();
@@ -47,7 +48,8 @@ impl Replica {
         line.trim_end().to_owned()
     }
 
-    /// The next request, with spaces between its words. Empty lines are signs of life.
+    /// Returns the next request with its arguments joined by spaces, skipping the empty lines that
+    /// serve as keep-alives.
     fn request(&mut self) -> String {
         let header = std::iter::repeat_with(|| self.line()).find(|line| !line.is_empty()).unwrap();
         let count = header.strip_prefix('*').unwrap().parse().unwrap();
@@ -61,7 +63,7 @@ impl Replica {
         words.join(" ")
     }
 
-    /// Waits until the server says that it has applied `offset` bytes.
+    /// Waits until the replica acknowledges the replication offset `offset`.
     fn await_offset(&mut self, offset: usize) {
         while self.request() != format!("REPLCONF ACK {offset}") {}
     }
@@ -134,7 +136,8 @@ fn a_redis_is_followed_until_its_clients_move_here() {
 
     run(&mut user, "CLIENT KILL TYPE normal").unwrap();
 
-    // The connection breaks within a transaction, and the stream goes on in the same database.
+    // Break the connection in the middle of a transaction. The resumed stream must continue in the
+    // same database.
     replica.send(&transaction[..transaction.len() - 9]);
     drop(replica);
     let (mut replica, position) = Replica::accept(&listener);
@@ -143,7 +146,8 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     replica.await_offset(offset + SET_A.len());
 
     run(&mut user, "REPLICAOF NO ONE").unwrap();
-    // What a Sentinel of the old Redis sends.
+    // Send the transaction with which a Sentinel of the old Redis would try to make this server a
+    // replica again.
     let mut sentinel = client(&service);
     run(&mut sentinel, "MULTI").unwrap();
     run(&mut sentinel, &format!("SLAVEOF 127.0.0.1 {port}")).unwrap();
@@ -158,7 +162,7 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     assert_eq!(run(&mut user, "MGET a b c d").unwrap().matches("bulk").count(), 4);
 }
 
-/// Words and nested lists in brackets, as a request or a reply.
+/// Encodes tokens as a RESP array of bulk strings, with `[` and `]` delimiting nested arrays.
 fn packed<'w>(words: &mut impl Iterator<Item = &'w str>) -> String {
     let next = || match words.next()? {
         "]" => None,
@@ -179,7 +183,7 @@ fn search_indexes_of_a_redis_are_taken_over() {
     let pack = |line: &str| packed(&mut line.split(' '));
     run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
     let (mut replica, _) = Replica::accept(&listener);
-    // One index, with the words `alias` and `page`.
+    // This snapshot describes one search index, whose data contains the strings `alias` and `page`.
     let snapshot = b"REDIS0012\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01\x02\x01\
                      \x05\x06alias\0\x05\x05page\0\0\xff\0\0\0\0\0\0\0\0";
     replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
@@ -206,7 +210,7 @@ fn search_indexes_of_a_redis_are_taken_over() {
     apply(&["HSET b1 n 7", "HSET b2 n 1"]);
     let found = run(&mut user, "FT.SEARCH alias @page:[5,9] NOCONTENT").unwrap();
     assert!(found.contains("b1") && !found.contains("b2"), "{found}");
-    // The name is that of Redis 8.
+    // `_FT._CREATEIFNX` is the command name that Redis 8 uses.
     apply(&["MULTI", "FLUSHALL", "_FT._CREATEIFNX later SCHEMA n NUMERIC", "EXEC"]);
     let names = run(&mut user, "FT._LIST").unwrap();
     assert!(names.contains("later") && !names.contains("books"), "{names}");
@@ -244,12 +248,12 @@ fn the_data_stays_if_the_source_dies_during_its_snapshot() {
     replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
     replica.send(&snapshot[..snapshot.len() - 20]);
     drop(replica);
-    // The next attempt shows that the first one has ended.
+    // Wait for the replica to reconnect, which shows that its first attempt is over.
     let _next = Replica::accept(&listener);
     assert_eq!(user.keys::<_, Vec<String>>("*").unwrap(), ["old"]);
     service.end().unwrap();
 
-    // The configuration names no source.
+    // After a restart the server accepts writes, because its configuration names no primary.
     let service = Service::start_in(directory.path()).unwrap();
     assert_eq!(run(&mut client(&service), "INCR old").unwrap(), "int(2)");
 }
@@ -326,7 +330,8 @@ fn a_refused_command_leads_to_a_new_snapshot() {
         if stream == SET_A {
             replica.await_offset(SET_A.len());
         } else {
-            // The server must close first, or it may never read the command.
+            // Wait for the server to close the connection first. Otherwise it might never read the
+            // command.
             let _ = replica.0.read_to_end(&mut Vec::new());
         }
     }
@@ -345,7 +350,7 @@ fn a_key_does_not_expire_before_the_command_that_extends_its_life_has_arrived() 
     let (mut replica, _) = Replica::accept(&listener);
     let lifetime = Duration::from_millis(100);
     let deadline = (SystemTime::UNIX_EPOCH.elapsed().unwrap() + lifetime).as_millis().to_string();
-    // The snapshot takes longer than the keys live.
+    // Delay the snapshot until after the keys' expiration time.
     std::thread::sleep(3 * lifetime);
     let snapshot = snapshot();
     replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
@@ -365,7 +370,7 @@ fn a_key_does_not_expire_before_the_command_that_extends_its_life_has_arrived() 
     replica.await_offset(stream.len());
     assert_eq!(user.exists::<_, u8>(&["set", "restored", "later"]).unwrap(), 3);
     assert!(!user.exists::<_, bool>("expires").unwrap());
-    // The network stalls, which looks like an idle source.
+    // Simulate a network stall, which the replica cannot distinguish from an idle primary.
     std::thread::sleep(Duration::from_secs(2));
     let late = redis::cmd("PERSIST").arg("expires").get_packed_command();
     replica.send(&late);

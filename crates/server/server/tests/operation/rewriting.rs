@@ -1,4 +1,4 @@
-//! `BGREWRITEAOF`: a copy of `appendonlydir` restores all data, or is refused.
+//! Tests `BGREWRITEAOF`: a copy of `appendonlydir` must either restore all data or be rejected.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +24,7 @@ fn rewrite(client: &mut Connection, line: &str) {
     assert_eq!(info(client, "aof_last_bgrewrite_status"), "ok");
 }
 
-/// The keys of a server that starts on a copy of the append-only files.
+/// Starts a server on a copy of the append-only files, and returns its keys.
 fn restored(path: &Path) -> String {
     let other = directory(&[]);
     copy(&path.join("appendonlydir"), &other.path().join("appendonlydir"));
@@ -69,7 +69,7 @@ fn without_appendonly_there_is_only_the_base() {
     run(&mut client, &["SET b 1"]);
     assert_eq!(restored(directory.path()), "a");
     assert_eq!(info(&mut client, "aof_enabled"), "0");
-    // The setting changes during a rewrite.
+    // Enable `appendonly` while a rewrite is in progress.
     let mut both = redis::pipe();
     both.cmd("BGREWRITEAOF").cmd("CONFIG").arg(&["SET", "appendonly", "yes"]);
     both.exec(&mut client).unwrap();

@@ -1,4 +1,5 @@
-//! Single servers restart and change their roles, and their replicas need no snapshot for that.
+//! Tests that standalone servers can restart and change replication roles without forcing their
+//! replicas into a full resynchronization.
 
 use std::time::SystemTime;
 
@@ -8,7 +9,7 @@ use aryavarth_testkit::{Reply, TestServer, eventually, free_port};
 use crate::embedded::Embedded;
 
 pub fn primary() -> Embedded {
-    // A heartbeat would move the offsets.
+    // Use a very long ping period, because a ping would advance the replication offsets.
     let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
     Embedded::start(setup.set("shutdown-timeout", 3000))
 }
@@ -17,7 +18,7 @@ fn address(server: &Embedded) -> String {
     format!("127.0.0.1 {}", server.port())
 }
 
-/// A server whose settings name `source`, and that has all its writes.
+/// Starts a server configured as a replica of `source`, and waits until it has caught up.
 pub fn replica_of(source: &Embedded) -> Embedded {
     let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
     let replica = Embedded::start(setup.set("replicaof", address(source)));
@@ -25,7 +26,7 @@ pub fn replica_of(source: &Embedded) -> Embedded {
     replica
 }
 
-/// Sends commands that are separated by commas. Returns the last reply.
+/// Sends comma-separated commands and returns the last reply.
 pub fn send(server: &Embedded, lines: &str) -> Reply {
     let mut client = server.client();
     let call = |line: &str| client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
@@ -49,12 +50,13 @@ pub fn catch_up(replica: &Embedded, source: &Embedded) {
     });
 }
 
-/// Makes a replica follow a free port.
+/// Disconnects a replica from its primary by pointing it at an unused port.
 fn cut_off(replica: &Embedded) {
     send(replica, &format!("REPLICAOF 127.0.0.1 {}", free_port("127.0.0.1")));
 }
 
-/// A time of day in milliseconds, and a function that waits until it has passed.
+/// Returns a Unix timestamp in milliseconds that is 1.5 seconds ahead, and a function that waits
+/// until it has passed.
 fn deadline() -> (u128, impl Fn()) {
     let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
     let deadline = now() + 1500;
@@ -225,7 +227,8 @@ fn a_chain_has_one_history() {
     let mut middle = replica_of(&top);
     send(&top, "SELECT 3, RPUSH list a");
     catch_up(&middle, &top);
-    // The stream does not select the database again.
+    // The replication stream will not repeat its `SELECT`, so the new replica must learn the
+    // current database when it synchronizes.
     let last = replica_of(&middle);
     let push = |server: &Embedded| {
         let length = send(server, "SELECT 3, RPUSH list b");

@@ -1,4 +1,5 @@
-//! The option `save`, and the files with which a Redis continues in the directory of the server.
+//! Tests the `save` option, and the files that allow a Redis to take over in the server's
+//! directory.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +21,7 @@ pub fn has(file: &Path, text: &str) -> bool {
     fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
 }
 
-/// A file that a Redis wrote, after the server has replaced it.
+/// Returns the preserved original of a Redis file that the server has since replaced.
 pub fn original(directory: &Path, name: &str) -> Vec<u8> {
     let folders = fs::read_dir(directory.join("redis-originals")).unwrap();
     folders.into_iter().find_map(|it| fs::read(it.unwrap().path().join(name)).ok()).unwrap()
@@ -157,7 +158,8 @@ fn append_only_files_are_either_current_or_unloadable() {
     for name in APPEND_ONLY {
         assert_eq!(original(path, name), fs::read(fixture(name)).unwrap(), "{name}");
     }
-    // With `appendonly yes`, Redis keeps them current in spite of `NOSAVE`.
+    // Start without `appendonly yes`, which as in Redis would keep the append-only files current
+    // despite `NOSAVE`.
     let service = Service::start_in(path).unwrap();
     redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut client(&service)).unwrap_err();
     service.end().unwrap();

@@ -1,10 +1,11 @@
-//! One client's indexes and searches cannot take the memory, the cursors or the time of others.
+//! Tests that one client's search indexes and queries cannot starve other clients of memory,
+//! cursors or time.
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
 use aryavarth_types::catalog::Entry;
 use aryavarth_types::rdb;
 
-/// Sends a command whose words are separated by spaces.
+/// Sends a command given as space-separated arguments, and returns the reply.
 pub fn ask(client: &mut Connection, line: &str) -> Reply {
     client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
@@ -20,14 +21,14 @@ pub fn assert_error(reply: &Reply, text: &str) {
     assert!(reply.has_error() && format!("{reply:?}").contains(text), "{reply:?}");
 }
 
-/// Sends the commands in one pipeline.
+/// Sends the commands in one pipeline and asserts that all of them succeed.
 pub fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
     let replies = client.exchange(lines.concat().as_bytes(), lines.len());
     assert!(!replies.iter().any(Reply::has_error));
 }
 
-/// A number in the line of `INFO search` for the first index.
+/// Returns the numeric field `name` that `INFO search` reports for the first index.
 pub fn status(client: &mut Connection, name: &str) -> usize {
     let Reply::Bulk(info) = ask(client, "INFO search") else { panic!("no text") };
     let info = String::from_utf8(info).unwrap();
@@ -35,12 +36,12 @@ pub fn status(client: &mut Connection, name: &str) -> usize {
     rest.split([',', '\r']).next().unwrap().parse().unwrap()
 }
 
-/// Whether all vectors of the index `i` are in its graph.
+/// Returns whether all vectors of the index `i` have been linked into its HNSW graph.
 pub fn is_linked(client: &mut Connection) -> bool {
     format!("{:?}", ask(client, "FT.INFO i")).contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
 }
 
-/// Makes writes with ever new vectors of 64 bytes.
+/// Returns a function that generates an `HSET` with a new random 64-byte vector for a given key.
 fn vector_writes() -> impl FnMut(usize) -> String {
     let mut rng = fastrand::Rng::with_seed(1);
     move |key| format!("HSET {key} v {}", (0..64).map(|_| rng.alphanumeric()).collect::<String>())
@@ -106,7 +107,8 @@ fn a_restart_uses_the_saved_graph() {
     assert!(is_linked(&mut server.client()));
 }
 
-/// The backlogs of an index while a client writes documents of so many words, as fast as it may.
+/// Samples an index's backlog while a client writes documents of `words` words as fast as the
+/// server allows.
 fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
     let server = TestServer::new().set("durability", "os").start();
     let client = &mut server.client();
@@ -124,7 +126,8 @@ fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn writers_wait_for_an_index_that_is_behind() {
-    // Peaks have no bound: an index slows no writer while its thread sleeps or stalls.
+    // Check the median, because peaks are unbounded: an index applies no backpressure while its
+    // thread sleeps or stalls.
     let mut backlogs = sample_backlogs(100_000, 200);
     backlogs.sort_unstable();
     let median = backlogs[backlogs.len() / 2];
@@ -150,7 +153,8 @@ fn a_search_without_a_timeout_ends_if_others_wait_for_it() {
     run(slow, &format!("HSET many t {}", words("wN")));
     run(slow, "FT.INFO i");
     run(slow, "CONFIG SET search-timeout 200");
-    // It compares each pattern with each word.
+    // This query is effectively endless, because it compares each of 30,000 patterns with each of
+    // 30,000 words.
     let endless = ["FT.SEARCH", "i", &words("*Nx*"), "DIALECT", "2", "TIMEOUT", "0"];
 
     slow.send_all(&[vec!["MULTI"], endless.to_vec(), vec!["EXEC"]]).unwrap();
@@ -178,13 +182,15 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     let words = "x ".repeat(1000) + "z";
     let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
 
-    // Redis would return a partial result, so the timeout undoes the transaction.
+    // The timeout rolls back the whole transaction, because Redis would return a partial result
+    // here rather than an error.
     let transaction = [vec!["MULTI"], vec!["SET", "before", "1"], endless.clone(), vec!["EXEC"]];
     client.send_all(&transaction).unwrap();
     assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
     assert_eq!(ask(client, "EXISTS before"), ask(client, "EXISTS never-written"));
 
-    // With 200 ms of its own, each short search would succeed.
+    // The searches of a transaction must share one timeout. With 200 ms each, every short search
+    // would succeed and the loop would never end.
     let script = "while true do redis.call('FT.SEARCH', 'i', 'x z', 'SLOP', 0, 'TIMEOUT', 0) end";
     run(client, "MULTI");
     assert!(!client.ask(&["EVAL", script, "0"]).unwrap().has_error());
@@ -197,7 +203,8 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     run(client, "FT.CREATE j SCHEMA t TAG");
 }
 
-/// Creates an index of vectors, which stay in memory, and waits until it has flushed its buffer.
+/// Creates a vector index, whose vectors stay in memory, and waits until the first index has
+/// flushed its buffer.
 fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {
     run(
         client,
@@ -233,7 +240,8 @@ fn a_new_index_displaces_no_other() {
     create_in_memory(client, "old PREFIX 1 1:");
     let limit = status(client, "memory") * 11 / 10;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
-    // It stays within its share.
+    // The new index stays within its fair share of the memory limit, but still must not displace
+    // the old one.
     create_in_memory(client, "recent PREFIX 2 0:10 0:11");
     assert_error(&ask(client, "FT.SEARCH recent *"), "OOM");
     run(client, "FT.SEARCH old *");
@@ -254,7 +262,8 @@ fn each_index_has_its_own_cursors() {
     run(client, &format!("FT.CURSOR READ j {cursor}"));
 }
 
-/// As a Raft snapshot does.
+/// A Raft snapshot writes the nodes of a JSON document after its root record, and the index must
+/// pick them up.
 #[test]
 fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
     let service = super::service::Service::start(&[]);
@@ -288,7 +297,8 @@ fn a_full_page_keeps_its_cursor() {
     }
 }
 
-/// Opens a cursor for all documents of the index `i`. Returns its id.
+/// Opens a cursor over all documents of the index `i`. Returns its ID, or `None` if the cursor
+/// memory limit is reached.
 fn open_cursor(client: &mut Connection) -> Option<i64> {
     match ask(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
         Reply::Array(page) => match page[1] {
@@ -318,7 +328,8 @@ fn cursors_belong_to_their_user_and_take_no_room_of_others() {
     assert!(matches!(ask(ann, "GET large"), Reply::Bulk(_)));
     assert_error(&ask(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
 
-    // The oldest cursor of the user with the most memory makes room.
+    // To make room, the server evicts the oldest cursor of the user whose cursors hold the most
+    // memory.
     let own = open_cursor(ann).unwrap();
     assert_error(&ask(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
     run(bob, &format!("FT.CURSOR READ i {}", abandoned[1]));

@@ -1,4 +1,5 @@
-//! Search indexes are larger than their memory, outlast a restart, and recover from corrupt files.
+//! Tests that search indexes can exceed their memory limit, survive a restart, and recover from
+//! corrupt files.
 #![allow(clippy::disallowed_methods, reason = "the tests change files from outside")]
 
 use std::fs;
@@ -87,7 +88,7 @@ fn an_index_continues_after_a_stop_and_a_kill() {
 fn a_file_that_changes_below_the_server_is_rebuilt() {
     let server = filled(TestServer::new());
     for path in files(&server).iter().filter(|it| it.extension().unwrap() == "pos") {
-        // A merge may have removed it.
+        // Ignore errors, because a merge may already have removed the file.
         let _ = fs::File::options()
             .write(true)
             .open(path)

@@ -1,11 +1,12 @@
-//! Short requests and values that would take gigabytes fail, and the server stays small.
+//! Tests that small requests and values that would expand to gigabytes are rejected, and that the
+//! server's memory stays bounded.
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::search::{run, status, write};
 
-/// Maximum growth of the peak of the resident memory, in bytes. Without limits, each test takes several
-/// hundred MiB.
+/// Maximum growth of the peak resident memory, in bytes. Without limits, each test would use
+/// several hundred MiB.
 const MOST: usize = 96 << 20;
 const NO_MEMORY: &str = "maxmemory-clients";
 const KEY_FAILURE: &str = "the key needs more than 4194304 bytes";
@@ -21,7 +22,8 @@ fn peak(server: &TestServer) -> usize {
     line.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
 }
 
-/// Spaces separate the words of `line`. `last` follows as one word, unless it is empty.
+/// Sends the space-separated arguments in `line`, followed by `last` as a single argument unless it
+/// is empty.
 fn call(client: &mut Connection, line: &str, last: &str) -> String {
     let words = line.split_whitespace().chain(Some(last).filter(|it| !it.is_empty()));
     format!("{:?}", client.ask(&words.collect::<Vec<_>>()).unwrap())
@@ -129,7 +131,7 @@ fn each_key_that_is_too_large_is_counted_and_logged_once() {
     }
     expect(client, "CONFIG SET search-max-memory 256mb", "OK");
     expect_count(client, "i", 2);
-    // No setting raises this limit.
+    // This value exceeds a fixed size limit that no setting can raise.
     call(client, "CONFIG SET maxmemory-clients 0", "");
     call(client, "HSET third t", &",".repeat(17 << 20));
     check(client, "third", 1);
@@ -187,7 +189,8 @@ fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
     );
     call(client, "JSON.SET k $", &format!(r#"{{"s":"{}"}}"#, "x".repeat(500_000)));
     let aliases = |name: &str| repeated(1000, |it| format!(" {name} AS a{it}"));
-    // The path of a field is shared.
+    // This request succeeds because all aliases of a schema field share its path instead of copying
+    // it.
     expect(client, &format!("FT.SEARCH j @p:{{x}} RETURN 3000 {}", aliases("p")), "Integer(0)");
     let reducers = repeated(1000, |it| format!(" REDUCE FIRST_VALUE 1 @s AS r{it}"));
     for line in [
@@ -215,7 +218,8 @@ fn a_timeout_ends_the_expression_of_one_row() {
     expect(client, "FT.CREATE i SCHEMA n NUMERIC", "OK");
     call(client, "HSET a n 1 t", &"\u{e4}".repeat(500_000));
     expect_count(client, "i", 1);
-    // Several seconds of work, after which nothing else would check the time.
+    // This expression takes several seconds for a single row, and nothing after it would check the
+    // timeout.
     let operand = format!("+strlen({}@t{})", "upper(lower(".repeat(14), "))".repeat(14));
     let line = format!("FT.AGGREGATE i * TIMEOUT 50 LOAD 1 t FILTER 0*(0{})", operand.repeat(60));
     expect(client, &line, "Timeout limit was reached");

@@ -1,4 +1,4 @@
-//! A server of one test.
+//! An in-process server for a single test, and helpers for talking to it over TCP.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ use aryavarth_testkit::{TestServer, free_port};
 
 use crate::embedded::Embedded;
 
-/// A running server; it ends with its test.
+/// A running in-process server, which shuts down when it is dropped.
 pub struct Service {
     embedded: Embedded,
     pub port: u16,
@@ -26,22 +26,23 @@ impl Service {
         Service::try_start(settings).unwrap()
     }
 
-    /// The same, if it starts.
+    /// Starts a server with the given settings, returning the error if startup fails.
     pub fn try_start(settings: &[(&str, &str)]) -> Result<Service, Error> {
         Service::open(None, settings)
     }
 
-    /// The same, with more settings in a file.
+    /// Starts a server that reads its settings from `file`.
     pub fn start_with(file: &Path) -> Service {
         Service::open(Some(file.to_owned()), &[]).unwrap()
     }
 
-    /// The same, in a directory that stays.
+    /// Starts a server whose data is kept in `directory`, which outlives the server.
     pub fn start_in(directory: &Path) -> Result<Service, Error> {
         Service::open_in(directory, Sources::default(), &[])
     }
 
-    /// The same with options of `redis-server`: each with its name and values.
+    /// Starts a server in `directory` with `redis-server` options, each given as a name followed by
+    /// its values.
     pub fn start_with_redis_options(directory: &Path, options: &[&[&str]]) -> Service {
         let options = options.iter().map(|words| words.iter().map(ToString::to_string).collect());
         let redis = RedisArguments { options: options.collect(), ..RedisArguments::default() };
@@ -86,13 +87,13 @@ impl Service {
         self.embedded.running().unwrap().admin_address().unwrap()
     }
 
-    /// The space that its files take on the disk, in bytes.
+    /// Returns the disk space used by the server's files, in bytes.
     pub fn disk_use(&self) -> u64 {
         let mut folders = vec![self.embedded.store()];
         let mut bytes = 0;
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
-                // A file may be deleted meanwhile.
+                // Ignore errors, because the server may delete files concurrently.
                 let Ok(entry) = entry else { continue };
                 match entry.metadata() {
                     Ok(metadata) if metadata.is_dir() => folders.push(entry.path()),
@@ -104,25 +105,25 @@ impl Service {
         bytes
     }
 
-    /// As `CONFIG SET` does.
+    /// Changes a setting of the running server, as `CONFIG SET` does.
     pub fn set(&self, name: &str, value: &str) -> Result<(), SetError> {
         let server = self.server();
         let pairs = [(name.as_bytes(), value.as_bytes())];
         server.config.set(&pairs, |changes| server.reconfigure(changes)).map(drop)
     }
 
-    /// A connection without TLS.
+    /// Opens a plaintext TCP connection to the server.
     pub fn connect(&self) -> TcpStream {
         connect(self.port)
     }
 
-    /// Stops the server, and returns why it could not go on.
+    /// Stops the server, and returns any fatal error from its run or shutdown.
     pub fn end(mut self) -> Result<(), Error> {
         self.embedded.stop()
     }
 }
 
-/// A connection to a port of this machine.
+/// Connects to a port on localhost, with read and write timeouts.
 pub fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -130,7 +131,7 @@ pub fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Sends a request and reads a reply of this length.
+/// Sends `request` and asserts that the next bytes received equal `reply`.
 pub fn ask(stream: &mut (impl Read + Write), request: &str, reply: &str) {
     stream.write_all(request.as_bytes()).unwrap();
     let mut bytes = vec![0; reply.len()];
@@ -138,7 +139,8 @@ pub fn ask(stream: &mut (impl Read + Write), request: &str, reply: &str) {
     assert_eq!(String::from_utf8_lossy(&bytes), reply);
 }
 
-/// Whether the other side closes within [`TIMEOUT`], whatever it says before.
+/// Returns whether the peer closes the connection within [`TIMEOUT`], discarding any data that it
+/// sends first.
 pub fn is_closed(stream: &mut impl Read) -> bool {
     let mut bytes = [0; 4096];
     loop {
@@ -150,7 +152,7 @@ pub fn is_closed(stream: &mut impl Read) -> bool {
     }
 }
 
-/// Puts a text into a file.
+/// Writes `text` to the file at `path`.
 pub fn write(path: &Path, text: &str) {
     std::fs::write(path, text).unwrap();
 }

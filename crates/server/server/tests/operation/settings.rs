@@ -1,4 +1,4 @@
-//! What clients change is there after the next start.
+//! Tests that settings and users changed by clients can be saved and survive a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +15,8 @@ fn words(words: &[&str]) -> String {
     format!("*{}\r\n{}", words.len(), parts.collect::<String>())
 }
 
-/// `requirepass` is the one password of `default`, but not any more once `ACL SETUSER` gave it another.
+/// `requirepass` sets the password of the `default` user, but must stop applying once `ACL SETUSER`
+/// has replaced that password.
 #[test]
 fn a_new_password_outlives_requirepass() {
     let directory = tempfile::tempdir().unwrap();
@@ -35,7 +36,8 @@ fn a_new_password_outlives_requirepass() {
     ask(&mut client, &words(&["AUTH", "new"]), "+OK\r\n");
 }
 
-/// Values of all types of settings, and texts that a file cannot have without escapes.
+/// Sample values for every type of setting, including strings that must be escaped in a
+/// configuration file.
 const VALUES: &[&str] = &[
     "",
     " a  b ",
@@ -61,7 +63,8 @@ const VALUES: &[&str] = &[
     "verbose",
 ];
 
-/// The values to try for a name of `CONFIG GET *`: those above, and what the table says of it.
+/// Returns the values to try for a setting: the generic samples, plus the bounds and choices
+/// declared in the settings table.
 fn values_of(name: &str) -> Vec<String> {
     let mut values: Vec<String> = VALUES.iter().map(ToString::to_string).collect();
     values.extend(["no", "yes"].map(String::from));
@@ -75,7 +78,7 @@ fn values_of(name: &str) -> Vec<String> {
 
 fn shown(service: &Service) -> BTreeMap<String, String> {
     let all = service.server().config.get(&[b"*"], |_, _| true).into_iter();
-    // Each start has its own ports.
+    // Exclude the port, which differs on every startup.
     all.filter(|(name, _)| name != "port").collect()
 }
 
@@ -88,10 +91,11 @@ fn redis_file(file: &Path) -> Sources {
     Sources { redis: Some(redis), ..Sources::default() }
 }
 
-/// The forms of the file of settings.
+/// The two configuration file formats: this server's own and that of `redis.conf`.
 const FILES: [fn(&Path) -> Sources; 2] = [own_file, redis_file];
 
-/// Each round gives all settings their next accepted value, saves them, and starts again.
+/// Each round sets every setting to its next accepted value, rewrites the configuration file, and
+/// restarts the server.
 #[test]
 fn each_accepted_value_of_each_setting_is_read_back() {
     for sources in FILES {
@@ -117,7 +121,8 @@ fn each_accepted_value_of_each_setting_is_read_back() {
             service = start();
             shown(&service).iter().for_each(|(name, it)| assert_eq!(*it, saved[name], "{name}"));
         }
-        // These need certificates. They are paths like `tls-cert-file`.
+        // Exempt the `peer-tls-*` settings, which need real certificates. They are paths, just like
+        // `tls-cert-file`.
         unchanged.retain(|name| !name.starts_with("peer-tls-"));
         assert!(unchanged.is_empty(), "add values for {unchanged:?}");
     }
@@ -169,7 +174,7 @@ fn no_file_is_saved_that_the_next_start_would_refuse() {
 fn each_accepted_user_is_read_back() {
     const WORDS: [&str; 10] = ["", "a)", "(a", "a\"b", "'", "\\", "#", "é\u{a0}", "a b", "a\nb"];
     const RULES: [&str; 7] = ["~?", "&?", ">?", "(~?)", "(&? +get)", "+select|?", "(+select|?)"];
-    // The last file is an `aclfile`.
+    // Test both configuration file formats, and finally an `aclfile`.
     let files = [FILES[0], FILES[1], |_| Sources::default()];
     for (sources, text) in files.into_iter().zip(["", "", "user default on nopass ~* &* +@all"]) {
         let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! A primary that stops waits for its replicas. These tests play the replica, which acknowledges when they say so.
+//! Tests that a primary waits for its replicas during shutdown. The tests act as the replica, so
+//! they control when it acknowledges.
 
 use aryavarth_os::signals::Signal;
 use aryavarth_testkit::{Connection, Reply, eventually};
@@ -6,7 +7,8 @@ use aryavarth_testkit::{Connection, Reply, eventually};
 use super::roles::{info, primary, send};
 use crate::embedded::Embedded;
 
-/// A primary with a write that its replica has not acknowledged, and the connection of that replica.
+/// Starts a primary with a write that its replica has not acknowledged. Returns the primary and the
+/// replica's connection.
 fn followed() -> (Embedded, Connection) {
     let primary = primary();
     let mut replica = primary.client();
@@ -16,7 +18,7 @@ fn followed() -> (Embedded, Connection) {
     (primary, replica)
 }
 
-/// Sends `SHUTDOWN`, and returns its connection once the server waits.
+/// Sends `SHUTDOWN`, and returns that connection once the server is waiting for its replicas.
 fn begin_shutdown(primary: &Embedded) -> Connection {
     let mut operator = primary.client();
     operator.send(&["SHUTDOWN"]).unwrap();
@@ -42,7 +44,7 @@ fn writes_pause_until_the_replica_has_acknowledged_all() {
     assert_eq!(send(&primary, "CLIENT UNPAUSE, GET a").value(), Some(1));
     assert!(!is_stopping(&primary));
     eventually("the server stops", || {
-        // The server limits it to what it has sent.
+        // Acknowledge a very large offset, which the server clamps to what it has actually sent.
         let _ = replica.send(&["REPLCONF", "ACK", "1000000"]);
         is_stopping(&primary)
     });

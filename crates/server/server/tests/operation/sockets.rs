@@ -1,4 +1,4 @@
-//! What settings make of the sockets themselves.
+//! Tests settings that configure the sockets themselves, such as permissions and TCP keepalive.
 
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -34,7 +34,8 @@ fn connections_are_probed_as_the_setting_said_when_they_came() {
     assert!((50..=100).contains(&left), "{left} s");
 }
 
-/// Seconds until the server's side of a connection is probed, if it will be, as the system reports.
+/// Returns the seconds until the kernel sends a keepalive probe on the server's side of a
+/// connection, or `None` if keepalive is off.
 #[cfg(target_os = "linux")]
 fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     const KEEPALIVE: &str = "02";
@@ -44,7 +45,8 @@ fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     let peer = stream.local_addr().unwrap().port();
     let local = format!("0100007F:{port:04X}");
     let remote = format!("0100007F:{peer:04X}");
-    // The list may miss a socket while others change. An unacknowledged reply hides the timer.
+    // Retry, because `/proc/net/tcp` may omit a socket while others change, and an unacknowledged
+    // reply hides the keepalive timer.
     let field = aryavarth_testkit::eventually_some("the socket is listed and idle", || {
         let all = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let mut lines = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

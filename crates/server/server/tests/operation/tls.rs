@@ -1,4 +1,4 @@
-//! Clients with TLS.
+//! Tests client connections over TLS.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -19,7 +19,8 @@ const PONG: &str = "+PONG\r\n";
 
 type Stream = StreamOwned<ClientConnection, TcpStream>;
 
-/// A server with TLS, and who signed its certificate.
+/// A server with TLS enabled, together with its certificate files and the authority that signed
+/// them.
 struct Secure {
     service: Service,
     files: Files,
@@ -38,7 +39,7 @@ impl Secure {
         open(self.service.tls_port, config)
     }
 
-    /// A client without a certificate that speaks everything.
+    /// Returns a client configuration that supports all TLS versions and presents no certificate.
     fn plain(&self) -> Arc<ClientConfig> {
         client(&self.authority, None, ALL_VERSIONS)
     }
@@ -69,7 +70,7 @@ fn open(port: u16, config: Arc<ClientConfig>) -> Stream {
     StreamOwned::new(session, connect(port))
 }
 
-/// Whether a client is served.
+/// Returns whether the server answers a `PING` on this connection.
 fn is_served(stream: &mut Stream) -> bool {
     let mut reply = [0; PONG.len()];
     let asked = stream.write_all(PING.as_bytes()).and_then(|()| stream.read_exact(&mut reply));
@@ -140,7 +141,7 @@ fn new_certificates_are_for_new_connections_and_broken_ones_for_none() {
     secure.service.server().handle_signal(Signal::Reload);
     assert_eq!(shown(&secure), second.der());
 
-    // Named again, the file is read again.
+    // Setting `tls-cert-file` reloads the file, even if the path is unchanged.
     let third = secure.authority.sign();
     secure.files.put(&third);
     let path = secure.files.certificate().display().to_string();
@@ -196,7 +197,7 @@ fn an_expired_certificate_is_shown_all_the_same() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign_expired(), &authority);
     let service = start(&files, &NO_CERTIFICATES).unwrap();
-    // 2020-01-01.
+    // The server must report the certificate's expiry date, 2020-01-01.
     let ends = service.server().tls.expiries().all();
     let own = ends.iter().find(|(setting, _)| *setting == "tls-cert-file");
     assert_eq!(own.map(|(_, expiry)| expiry.at), Some(Duration::from_secs(1_577_836_800)));
@@ -230,7 +231,8 @@ fn who_takes_replies_slowly_gets_them_all() {
         while have < expected {
             have += stream.read(&mut bytes).unwrap();
             reads += 1;
-            // Long enough for everything between the two to be full.
+            // Pause occasionally, long enough for all buffers between the server and the client to
+            // fill up.
             if reads % 200 == 0 {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -256,7 +258,8 @@ fn what_was_sent_before_the_end_is_answered() {
         stream.read_to_end(&mut answered).unwrap();
         assert!(answered == replies.as_bytes(), "{} bytes", answered.len());
     }
-    // Without TLS, and with TLS when the client says no goodbye.
+    // Repeat the check without TLS, and with a TLS client that closes without sending
+    // `close_notify`.
     let mut stream = secure.service.connect();
     stream.write_all(requests.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
@@ -293,7 +296,7 @@ fn who_never_says_who_it_is_has_to_go() {
     let mut known = secure.open(secure.plain());
     assert!(is_served(&mut known));
     ask(&mut secure.service.connect(), "CONFIG SET auth-timeout 300ms\r\n", "+OK\r\n");
-    // Nothing, or the start of a handshake.
+    // One client sends nothing, and the other sends only the start of a handshake.
     let mut silent = connect(secure.service.tls_port);
     let mut slow = connect(secure.service.tls_port);
     slow.write_all(&[0x16, 0x03, 0x01, 0x02, 0x00]).unwrap();

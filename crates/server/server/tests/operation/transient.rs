@@ -1,4 +1,4 @@
-//! The server that keeps nothing: `--save "" --appendonly no`.
+//! Tests a server that runs without persistence (`--save "" --appendonly no`).
 
 use std::fs;
 use std::path::Path;
@@ -101,7 +101,8 @@ fn one_option_alone_keeps_the_data() {
 fn several_run_in_one_directory_and_lose_no_file_of_each_other() {
     let directory = directory(&[]);
     let [one, other] = [(); 2].map(|()| transient(directory.path()).start());
-    // A server listens before it looks for the RDB file.
+    // Wait for the second server to finish starting, because a server listens before it looks for
+    // an RDB file to load.
     assert_eq!(keys(&other), 0);
     run(&one, &["SET a 1", "SAVE", "SAVE"]);
     assert_eq!(names(directory.path()), DUMP);
@@ -206,7 +207,7 @@ fn a_store_whose_copy_was_interrupted_is_not_served() {
     assert_eq!((keys(&server), client(&server).info("aof_enabled")), (0, "0".to_owned()));
 }
 
-/// Not even root can create a file in this directory.
+/// Uses `/proc/sys` as the data directory, because not even root can create files there.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_directory_that_cannot_be_written_fails_only_persistence() {

@@ -1,4 +1,4 @@
-//! Many clients that wait for keys.
+//! Tests large numbers of clients that are blocked on keys.
 
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -8,13 +8,13 @@ use aryavarth_testkit::{TIMEOUT, assert_undisturbed, eventually};
 
 use super::service::{Service, ask};
 
-/// Number of commands that wait.
+/// Returns the number of blocked clients.
 fn waiting(service: &Service) -> usize {
     let clients = service.server().clients.all();
     clients.iter().filter(|client| client.is_blocked()).count()
 }
 
-/// Makes many clients wait, each with the request that `request` returns for its number.
+/// Opens `count` connections and sends the blocking command `request(i)` on the `i`-th one.
 fn wait_together(
     service: &Service,
     count: usize,
@@ -47,7 +47,7 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
         ask(&mut client, "XACK s g 1-1\r\n", ":0\r\n");
     }
     assert_undisturbed(begun.elapsed());
-    // Each gets one entry, in the order in which they began to wait.
+    // A new entry is delivered to exactly one consumer, in the order in which they blocked.
     ask(&mut client, "XADD s 1-1 a b\r\n", "$3\r\n1-1\r\n");
     eventually("one is served", || waiting(&service) == CONSUMERS - 1);
     ask(&mut client, "XGROUP DESTROY s g\r\n", ":1\r\n");
@@ -74,7 +74,8 @@ fn jobs_do_not_go_to_workers_that_have_left() {
     for round in 0..10 {
         let workers = wait_together(&service, WORKERS, |_| "BLPOP jobs 0\r\n".to_owned());
         eventually("all wait", || waiting(&service) == WORKERS);
-        // A drop closes no socket while a process that another test starts has a copy of it.
+        // Shut the sockets down explicitly. Dropping one does not close it while a process being
+        // spawned by another test holds a copy of its descriptor.
         workers.iter().for_each(|worker| worker.shutdown(Shutdown::Both).unwrap());
         for number in 1..=WORKERS {
             ask(&mut client, "RPUSH jobs job\r\n", &format!(":{number}\r\n"));

@@ -1,4 +1,4 @@
-//! The server as the clients that people have see it: the `redis` crate over RESP2 and RESP3.
+//! Tests the server through a real client library, the `redis` crate, over both RESP2 and RESP3.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::embedded::Embedded;
 
 const PROTOCOLS: [&str; 2] = ["resp2", "resp3"];
 
-/// A server of its own, on a Unix socket.
+/// A dedicated server for one test, listening on a Unix socket.
 struct Served(Embedded);
 
 impl Served {
@@ -181,7 +181,8 @@ fn users_may_do_what_they_may() {
         assert_eq!(code(&joe.get::<_, Value>("yours").unwrap_err()), "NOPERM");
         assert_eq!(code(&joe.set::<_, _, Value>("mine:a", 1).unwrap_err()), "NOPERM");
         let wrong = served.login(protocol, "&user=joe&pass=wrong").err().unwrap();
-        // The crate has two ways to log in, and says it differently.
+        // The `redis` crate logs in differently for each protocol, and so reports the failure in
+        // two different ways.
         let known = wrong.kind() == ErrorKind::AuthenticationFailed || code(&wrong) == "WRONGPASS";
         assert!(known, "{wrong}");
     });

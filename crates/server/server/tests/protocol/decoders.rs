@@ -1,8 +1,8 @@
-//! The fuzz targets with random bytes, in every run of the tests: the same code that `tests/fuzz/` feeds, only
-//! less of it and without a guide.
+//! Runs the fuzz targets on random input as part of the regular tests. This exercises the same code
+//! as `tests/fuzz/`, but with fewer inputs and no coverage guidance.
 //!
-//! The bytes come from fixed seeds, so that a failure is there again the next time.
-//! `ARYAVARTH_EXHAUSTIVE=1` feeds fifty times as many.
+//! The inputs are generated from fixed seeds, so failures are reproducible.
+//! `ARYAVARTH_EXHAUSTIVE=1` runs fifty times as many.
 
 use std::path::Path;
 
@@ -45,8 +45,9 @@ fn conversations_of_any_kind() {
     feed(400, 600, fuzzing::conversation);
 }
 
-/// Runs the seeds of a target, each also with some changed bytes. All seeds except former findings
-/// must be valid, so that the fuzzer gets past the first check.
+/// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips. All
+/// seeds other than past findings must be valid input, so that the fuzzer gets past the initial
+/// checks.
 fn replay(name: &str, target: fn(&[u8]) -> usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/fuzz/seeds").join(name);
     for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {

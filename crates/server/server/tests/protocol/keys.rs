@@ -1,4 +1,5 @@
-//! Commands that go over all keys, on stores large enough for it to matter.
+//! Tests commands that operate on the whole keyspace, using stores that are large enough for their
+//! size to matter.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +30,7 @@ impl Client {
         self.0.reply().unwrap()
     }
 
-    /// One step of `SCAN`: the next cursor and the keys.
+    /// Runs one `SCAN` call, and returns the next cursor and the keys.
     fn scan(&mut self, cursor: &str, options: &str) -> (String, Vec<String>) {
         let text = |reply: &Reply| match reply {
             Reply::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
@@ -41,7 +42,7 @@ impl Client {
         (text(cursor), keys.iter().map(text).collect())
     }
 
-    /// Sets `key 0` to `key COUNT`, less one.
+    /// Sets `count` keys, named `key:0`, `key:1` and so on.
     fn fill(&mut self, count: usize) {
         const STEP: usize = 1000;
         for first in (0..count).step_by(STEP) {
@@ -63,7 +64,7 @@ fn a_million_keys_go_at_once() {
     let mut other = connect(&server);
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        // Others go on meanwhile; what they write afterwards stays.
+        // Another client is served during the flush, and what it writes afterwards is kept.
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 assert_eq!(other.call("SET other:1 x"), simple("OK"));
@@ -75,7 +76,7 @@ fn a_million_keys_go_at_once() {
         assert_eq!(client.call("EXISTS key:0 key:999999"), Reply::Integer(0));
         over.store(true, Ordering::Relaxed);
     });
-    // The last write of this key may have come before the flush.
+    // This key may or may not exist, because its last write may have preceded the flush.
     client.call("DEL other:1");
     assert_eq!(client.call("DEL other:2"), Reply::Integer(1));
     assert_eq!(client.call("DBSIZE"), Reply::Integer(0));
@@ -86,7 +87,7 @@ fn a_million_keys_go_at_once() {
 
 #[test]
 fn keys_of_several_batches_go_too() {
-    // Keys of 60000 bytes: 1900 of them are more than one batch takes.
+    // Deleting 1900 keys of 60,000 bytes each does not fit in a single write batch.
     let server = start("os");
     let mut client = connect(&server);
     for number in 0..1900 {
@@ -115,7 +116,7 @@ fn a_scan_shows_whatever_stays() {
             let (next, keys) = client.scan(&cursor, options);
             seen.extend(keys);
             calls += 1;
-            // Every other key from 2500 on comes and goes.
+            // During the scan, delete even-numbered keys from 2500 upward and add new keys.
             let number = 2500 + calls * 2 % 2500;
             assert!(matches!(other.call(&format!("DEL key:{number}")), Reply::Integer(0 | 1)));
             assert_eq!(other.call(&format!("SET new:{calls} x")), simple("OK"));

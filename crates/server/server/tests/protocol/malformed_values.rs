@@ -1,5 +1,6 @@
-//! Values whose records have the right checksum and wrong counts, as a fault of an earlier release
-//! could write them. No client may get a reply to another request than its own.
+//! Tests stored values with a valid checksum but a wrong element count, as a bug in an earlier
+//! release might have written them. Such a value must never cause replies to be matched with the
+//! wrong requests.
 
 use std::io::{Read, Write};
 
@@ -9,7 +10,7 @@ use aryavarth_types::types::ValueType;
 
 use crate::embedded::Embedded;
 
-/// Each collection states more elements than it has, or fewer.
+/// Returns encoded collections whose headers claim more or fewer elements than they contain.
 fn planted() -> Vec<(&'static str, ValueType, &'static [u8])> {
     vec![
         ("list", ValueType::List, b"\x03\0\0\0\x01a\x01\x01b\x01"),
@@ -81,7 +82,8 @@ fn the_connection_is_closed_instead_of_a_reply_of_another_length_than_it_states(
             ] {
                 let count = requests.len();
                 let found = replies(&server, &requests);
-                // The end of the connection, or the replies to all requests.
+                // Either the connection was closed after an error, or every request received its
+                // own reply.
                 if found.len() == count {
                     closed += 1;
                     let are_errors = match &found[count - 1] {

@@ -1,4 +1,5 @@
-//! What clients get for their requests: those of the `redis` crate, of users with few permissions, malformed ones.
+//! Tests the server's replies at the protocol level: to the `redis` crate, to users with limited
+//! permissions, and to malformed requests.
 
 mod clients;
 mod decoders;

@@ -1,26 +1,29 @@
-//! Reads `bench/costs.txt`, which describes its format, and runs its rows.
+//! Parses the table of command costs, `bench/costs.txt`, and runs its rows. The format is described
+//! in that file.
 
 use std::hash::{DefaultHasher, Hasher};
 
 use aryavarth_testkit::{Connection, request};
 
 pub const TABLE: &str = include_str!("../../../../../bench/costs.txt");
-/// The bytes that a small change may cost, on average.
+/// Maximum number of bytes that a small update may write or replicate, on average.
 pub const MAX_BYTES: u64 = 1024;
-/// Operations before a measurement: the first changes of a value may copy or divide it.
+/// Number of operations to run before measuring, because the first updates of a value may copy or
+/// split it.
 const WARM_UP: usize = 34;
-/// Elements in one command of `fill`.
+/// Number of elements added by each command when a `fill` line is expanded.
 const FILLED_AT_ONCE: usize = 500;
-/// Bytes of an element of `items` in a document.
+/// Approximate size in bytes of one element of the `items` array in a generated JSON document.
 const ITEM_BYTES: usize = 100;
 
 #[derive(Default)]
 pub struct Section {
     pub name: &'static str,
     pub sizes: Vec<usize>,
-    /// The first word of each line, and its command.
+    /// The lines that populate a value, each as its kind (`fill` or `each`) and its command
+    /// template.
     fills: Vec<(&'static str, &'static str)>,
-    /// The commands of each operation.
+    /// The operations to measure, each consisting of one or more command templates.
     pub rows: Vec<Vec<&'static str>>,
 }
 
@@ -42,7 +45,8 @@ pub fn sections() -> Vec<Section> {
     all
 }
 
-/// A value in a server, and the state of the placeholders of its commands.
+/// A value on the server whose update costs are measured, and the state used to expand the
+/// placeholders in its commands.
 pub struct Subject {
     key: String,
     size: usize,
@@ -52,7 +56,8 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Fills a new key, and warms it up with a row.
+    /// Creates a value of the given size under a new key, and warms it up by running `row`
+    /// repeatedly.
     pub fn new(client: &mut Connection, section: &Section, size: usize, row: &[&str]) -> Subject {
         let key = format!("key:{}", client.ask(&["INCR", "keys"]).unwrap().value().unwrap());
         let random = DefaultHasher::new();
@@ -132,7 +137,7 @@ impl Subject {
     }
 }
 
-/// Sends commands as one pipeline. None may fail.
+/// Sends the commands as one pipeline and asserts that all of them succeed.
 pub fn execute(client: &mut Connection, lines: &[String]) {
     let encode = |line: &String| request(&line.split(' ').collect::<Vec<_>>());
     let requests = lines.iter().map(encode).collect::<Vec<_>>().concat();

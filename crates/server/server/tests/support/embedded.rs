@@ -1,5 +1,6 @@
-//! Runs a [`TestServer`] in the process of the test, which can then look into it. This is no part
-//! of the test kit, as the tests of the engine would then need the server.
+//! Runs a [`TestServer`] inside the test process, so that the test can inspect its internal state.
+//! This helper is not part of the test kit, because the engine's tests would then depend on the
+//! server.
 
 #![allow(dead_code, reason = "each test program uses a part")]
 
@@ -10,15 +11,15 @@ use aryavarth_server::{Error, Running, Server};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_testkit::TestServer;
 
-/// When this is dropped, the server shuts down, which must succeed. A panic in one of its threads
-/// ends the test program.
+/// A server that runs inside the test process. Dropping it shuts the server down and asserts that
+/// the shutdown succeeds. A panic in any server thread terminates the test binary.
 pub struct Embedded {
     running: Option<Running>,
     setup: TestServer,
 }
 
 impl Embedded {
-    /// A server that is not started yet.
+    /// Creates the server without starting it.
     pub fn new(setup: TestServer) -> Embedded {
         aryavarth_testkit::exit_on_server_panic();
         Embedded { running: None, setup }
@@ -28,7 +29,8 @@ impl Embedded {
         Embedded::start_by(setup, aryavarth_server::start)
     }
 
-    /// `start` may change the settings, choose a disk, or found a cluster.
+    /// Starts the server with a custom `start` function, which may change settings, choose a disk,
+    /// or bootstrap a cluster.
     pub fn start_by(
         setup: TestServer,
         start: impl FnOnce(Config, &Sources) -> Result<Running, Error>,
@@ -38,7 +40,7 @@ impl Embedded {
         server
     }
 
-    /// Starts the server with `sources` besides its flags.
+    /// Starts the server with settings from `sources` in addition to its flags.
     pub fn launch(
         &mut self,
         sources: Sources,
@@ -63,7 +65,8 @@ impl Embedded {
         self.running().unwrap().server()
     }
 
-    /// A graceful shutdown, if the server runs. The error says why it could not go on.
+    /// Shuts the server down gracefully if it is running, and returns any fatal error from its run
+    /// or shutdown.
     pub fn stop(&mut self) -> Result<(), Error> {
         let Some(running) = self.running.take() else { return Ok(()) };
         running.server().shutdown();

@@ -1,4 +1,4 @@
-//! A volume of a chosen size.
+//! A real volume of limited size, for tests that need a full disk.
 
 #![allow(dead_code, reason = "each test program uses a part")]
 
@@ -9,11 +9,11 @@ use std::process::{Command, Stdio};
 
 const PREFIX: &str = "aryavarth-test";
 
-/// A file system of its own, in memory.
+/// A dedicated `tmpfs` mount, which is unmounted when this value is dropped.
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts a `tmpfs` of this size at `place`. Needs root.
+    /// Mounts a `tmpfs` of the given size at the path `place`. Requires root.
     pub fn mount(place: &Path, megabytes: u32) -> SmallDisk {
         sweep();
         std::fs::create_dir_all(place).unwrap();
@@ -25,14 +25,14 @@ impl SmallDisk {
         SmallDisk(place.to_owned())
     }
 
-    /// Takes all the room there is.
+    /// Fills all remaining space on the volume with a ballast file.
     pub fn fill(&self) {
         let mut ballast = File::options().create(true).append(true).open(self.ballast()).unwrap();
         while ballast.write_all(&[7; 1 << 16]).is_ok() {}
         while ballast.write_all(&[7; 512]).is_ok() {}
     }
 
-    /// Gives it back.
+    /// Removes the ballast file, which frees the space that it occupied.
     pub fn free(&self) {
         std::fs::remove_file(self.ballast()).unwrap();
     }
@@ -52,7 +52,7 @@ fn unmount(place: &Path) {
     let _ = Command::new("umount").arg("-l").arg(place).stderr(Stdio::null()).status();
 }
 
-/// Unmounts what runs have left that were killed.
+/// Unmounts the volumes left behind by test runs that were killed.
 fn sweep() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {

@@ -1,5 +1,6 @@
-//! The real disk, with which a test decides the order of events: the clock of the store moves only
-//! when the test advances it, and the test can hold a long command in the middle of its work.
+//! A wrapper around the real disk that lets a test control the order of events. The store's clock
+//! advances only when the test advances it, and the test can suspend a long command partway
+//! through.
 
 #![allow(dead_code, reason = "each test program uses a part")]
 
@@ -23,7 +24,8 @@ pub struct TestDisk {
     gate: Arc<Gate>,
 }
 
-/// The name of some threads, how many of their calls still pass, and the channel on which the next one waits.
+/// Suspends a thread at a chosen disk or clock call. When armed, it holds a thread name prefix, a
+/// countdown of calls, and the channel on which the suspended thread waits.
 #[derive(Debug, Default)]
 struct Gate(Mutex<Option<(&'static str, usize, Receiver<()>)>>);
 
@@ -51,13 +53,14 @@ impl TestDisk {
         *self.elapsed.lock() += span;
     }
 
-    /// Calls `begin`, and waits until a job has read a file or the clock `calls` times. The job
-    /// continues when the result is dropped.
+    /// Calls `begin`, then waits until a background job is suspended at its `calls`-th file or
+    /// clock read. The job resumes when the returned sender is dropped.
     pub fn hold_job(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-job", calls, begin)
     }
 
-    /// The same for a script on its own thread.
+    /// Calls `begin`, then waits until a script thread is suspended at its `calls`-th file or clock
+    /// read. The script resumes when the returned sender is dropped.
     pub fn hold_script(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-lua", calls, begin)
     }

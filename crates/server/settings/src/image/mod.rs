@@ -1,10 +1,12 @@
-//! The variables and files of the container images of Bitnami, Redis Stack and Valkey.
+//! Supports the environment variables and configuration files of the Bitnami, Redis Stack and
+//! Valkey container images. Each source overrides the ones to its left:
 //!
 //! ```text
 //!  variables ◀── mounted files ◀── the command ◀── REDIS_ARGS, …_EXTRA_FLAGS     then the password
 //! ```
 //!
-//! They count only in our image. Elsewhere, `REDIS_PASSWORD` belongs to an application.
+//! These sources are honored only inside our own image. Elsewhere, a variable such as
+//! `REDIS_PASSWORD` is meant for a client application.
 
 mod password;
 mod table;
@@ -23,25 +25,26 @@ use crate::redis::{Directive, NO_SENTINEL, RedisCall};
 use crate::table::Config;
 use crate::types::Switch;
 
-/// Which variables count: `none`; `protections`, which the image sets; or `all`, which its entry
-/// point sets if the container has no command.
+/// Selects which image variables are honored: `none`, `protections` (set by the image) or `all`
+/// (set by the entry point if the container has no command).
 pub const IMAGE_VARIABLE: &str = "ARYAVARTH_IMAGE_VARIABLES";
 
 const USUAL_PORT: &str = "6379";
 const PRIMARY_HOST: &[&str] = &["MASTER_HOST", "PRIMARY_HOST"];
 
-/// What the variables ask for.
+/// The configuration requested by a container image's environment variables.
 pub struct Image<'a> {
     variables: Variables<'a>,
-    /// Options that the command overrides.
+    /// Options that the container's command line can override.
     pub defaults: Vec<Directive>,
-    /// Options that override the command.
+    /// Options that take precedence over the container's command line.
     pub overrides: Vec<Directive>,
     requests: Vec<Request>,
 }
 
 impl<'a> Image<'a> {
-    /// `None` outside the image.
+    /// Reads the image variables from `environment`. Returns `None` when not running in the
+    /// container image.
     pub fn read(environment: &'a [(OsString, OsString)]) -> Result<Option<Image<'a>>, Problem> {
         let variables = Variables::new(environment);
         let has_command = match variables.exact(IMAGE_VARIABLE)?.map(|it| it.text).as_deref() {
@@ -76,10 +79,11 @@ impl<'a> Image<'a> {
         Ok(Some(image))
     }
 
-    /// Completes the settings after all other sources. Returns the requested protections.
+    /// Finalizes `config` after all other sources have been applied, and returns the security
+    /// protections that the variables request.
     pub fn finish(mut self, config: &mut Config) -> Result<Vec<Request>, Problem> {
         self.requests.extend(password::apply(&self.variables, config)?);
-        // A variable and a file may remove the same command.
+        // Drop duplicates, because a variable and a file may both disable the same command.
         let mut seen = std::collections::BTreeSet::new();
         let renamed = &mut config.redis.renamed_commands;
         renamed.retain(|(old, new)| !new.is_empty() || seen.insert(old.to_ascii_lowercase()));
@@ -125,7 +129,8 @@ impl<'a> Image<'a> {
             && tls.switch()? == Switch::Yes
         {
             let port = self.text_or(&["TLS_PORT_NUMBER", "TLS_PORT"], USUAL_PORT)?;
-            // With two different ports, Bitnami's images serve both.
+            // Disable the plaintext port only if TLS takes it over. Bitnami's images serve both
+            // ports when they differ.
             if port == self.text_or(&["PORT_NUMBER"], USUAL_PORT)? {
                 self.add(&tls, &["port", "0"]);
             }
@@ -169,7 +174,7 @@ impl<'a> Image<'a> {
         Ok(())
     }
 
-    /// Fails if the container was set up for Bitnami's image for Sentinels.
+    /// Fails if the container is configured for Bitnami's Sentinel image.
     fn refuse_sentinel(&self) -> Result<(), Problem> {
         let advice =
             format!("{NO_SENTINEL}. If this container is a server, set REDIS_REPLICATION_MODE");
@@ -185,7 +190,8 @@ impl<'a> Image<'a> {
         Err(Problem { place, ..problem(folder, "asks for a Sentinel", &advice) })
     }
 
-    /// A file in a directory that cannot be read counts as present, so that the start fails.
+    /// Includes the well-known configuration files that exist. A file in an unreadable directory is
+    /// assumed to exist, so that startup fails instead of ignoring it.
     fn find_files(&mut self) {
         let found = FILES.iter().filter(|file| Path::new(file).try_exists().unwrap_or(true));
         let include = |file: &&str| Directive::new(&["include", file], Place::Whole(file.into()));
@@ -195,7 +201,8 @@ impl<'a> Image<'a> {
     fn read_option_lists(&mut self) -> Result<(), Problem> {
         for name in OPTION_LISTS {
             let Some(given) = self.variables.get(&[name])? else { continue };
-            // The images split at spaces, and keep quotes. Redis reads `--save ""` as empty.
+            // The original images split on spaces without removing quotes, and Redis treats the
+            // value in `--save ""` as empty.
             let words = given.text.split_whitespace();
             let words = words.map(|word| if matches!(word, "''" | "\"\"") { "" } else { word });
             let Ok(RedisCall::Serve(list)) = RedisCall::parse(words.map(OsString::from)) else {
@@ -214,7 +221,8 @@ impl<'a> Image<'a> {
         Ok(())
     }
 
-    /// Finds the variables that ask for a protection, in a known spelling or in a similar one.
+    /// Collects the variables that request a security protection, including those whose names only
+    /// resemble a known variable.
     fn read_requests(&mut self) -> Result<(), Problem> {
         let tls = self.variables.get(&["TLS_ENABLED"])?;
         let is_tls_off = tls.is_some_and(|tls| switch(&tls.text) == Some(Switch::No));

@@ -1,5 +1,5 @@
-//! `REDIS_PASSWORD`: Bitnami's images require it from clients, and the official ones ignore it.
-//! Here it is the password, unless another source has set one.
+//! Handles `REDIS_PASSWORD`, which Bitnami's images enforce and the official images ignore. Here it
+//! sets the password unless another source has already set one.
 
 use super::variables::{Variables, problem};
 use crate::error::{Place, Problem};
@@ -10,11 +10,12 @@ use crate::types::{Secret, Switch};
 pub const NAMES: &[&str] = &["PASSWORD"];
 const ALLOW_EMPTY: &str = "ALLOW_EMPTY_PASSWORD";
 
-/// Called after all other sources.
+/// Applies the password variable to `config`. Must be called after all other sources.
 pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Request>, Problem> {
     let given = variables.get(NAMES);
     if config.has_password() {
-        // The command may have read the file as root, so an unreadable one is no error.
+        // An unreadable password file is not an error here, because the container's command may
+        // have read it as root.
         let differing = given.ok().flatten();
         let differing =
             differing.filter(|it| config.requirepass.reveal().is_some_and(|set| set != it.text));
@@ -41,7 +42,8 @@ pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Re
     Ok(Some(Request(Protection::Password, given.place())))
 }
 
-/// An empty variable is usually a secret that a script has not found.
+/// Checks that starting without a password is intended. An empty variable usually means that a
+/// script failed to find the secret.
 fn check_absence(variables: &Variables<'_>, config: &Config) -> Result<Option<Request>, Problem> {
     match variables.present(NAMES) {
         Some(empty)

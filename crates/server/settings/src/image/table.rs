@@ -1,27 +1,29 @@
-//! The variables of Bitnami's images that stand for one option of Redis.
+//! Maps the environment variables of Bitnami's images to Redis options.
 
-/// When a variable counts.
+/// The condition under which an image variable is honored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum When {
     Always,
-    /// The container has no command of its own.
+    /// Honored only if the container has no command of its own.
     NoCommand,
-    /// `TLS_ENABLED` is yes.
+    /// Honored only if `TLS_ENABLED` is yes.
     Tls,
-    /// The container has no command, and `REPLICATION_MODE` is set.
+    /// Honored only if the container has no command and `REPLICATION_MODE` is set.
     Replication,
 }
 
 #[derive(Clone, Copy)]
 pub enum Form {
     Text,
-    /// `true`, `1` and the like mean yes or no. The option checks other words.
+    /// A boolean. Spellings such as `true` and `1` are normalized to yes or no, and other values
+    /// are left for the option to validate.
     Switch,
-    /// Names of commands to remove, with commas or spaces between them.
+    /// A list of commands to disable, separated by commas or spaces.
     Commands,
 }
 
-/// The names of a variable after the prefix, and its option.
+/// Maps the unprefixed names of a variable to a Redis option, with the value's format and the
+/// condition under which it applies.
 pub struct Row(pub &'static [&'static str], pub &'static str, pub Form, pub When);
 
 pub const ROWS: [Row; 13] = [
@@ -35,13 +37,15 @@ pub const ROWS: [Row; 13] = [
     Row(&["TLS_KEY_FILE"], "tls-key-file", Form::Text, When::Tls),
     Row(&["TLS_CA_FILE"], "tls-ca-cert-file", Form::Text, When::Tls),
     Row(&["TLS_AUTH_CLIENTS"], "tls-auth-clients", Form::Switch, When::Tls),
-    // A primary needs these as well, after a failover.
+    // Primaries need the replication credentials too, because a failover can turn them into
+    // replicas.
     Row(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"], "masterauth", Form::Text, When::Replication),
     Row(&["MASTER_USER", "PRIMARY_USER"], "masteruser", Form::Text, When::Replication),
     Row(&["TLS_ENABLED"], "tls-replication", Form::Switch, When::Replication),
 ];
 
-/// Variables with options, after the prefix: that of Redis Stack, and that of Bitnami and Valkey.
+/// Unprefixed names of the variables that hold extra command-line options: `ARGS` in Redis Stack,
+/// and `EXTRA_FLAGS` in Bitnami and Valkey.
 pub const OPTION_LISTS: [&str; 2] = ["ARGS", "EXTRA_FLAGS"];
 
 /// Files that the images read if they exist. Later ones override earlier ones.
@@ -55,7 +59,7 @@ pub const FILES: [&str; 7] = [
     "/opt/bitnami/valkey/mounted-etc/overrides.conf",
 ];
 
-/// Without `REPLICATION_MODE`, only Bitnami's image for Sentinels reads these variables.
+/// Variables that, in the absence of `REPLICATION_MODE`, are read only by Bitnami's Sentinel image.
 pub const SENTINEL_VARIABLES: &[&str] = &[
     "MASTER_HOST",
     "MASTER_SET",
@@ -74,7 +78,7 @@ pub const SENTINEL_VARIABLES: &[&str] = &[
     "SENTINEL_TLS_ENABLED",
 ];
 
-/// The volumes and the mounted settings of that image.
+/// The volume and configuration directories of Bitnami's Sentinel image.
 pub const SENTINEL_FOLDERS: &[&str] = &[
     "/bitnami/redis-sentinel",
     "/bitnami/valkey-sentinel",

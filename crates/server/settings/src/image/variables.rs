@@ -1,5 +1,5 @@
-//! Reads a variable of the images in all its spellings: `REDIS_X`, `VALKEY_X`, and the file that
-//! `REDIS_X_FILE` or `VALKEY_X_FILE` names. Spellings that are set must agree.
+//! Reads an image variable under all its names: `REDIS_X`, `VALKEY_X`, and the files named by
+//! `REDIS_X_FILE` and `VALKEY_X_FILE`. If several are set, they must agree.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -16,7 +16,7 @@ pub const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
 /// The environment, without the variables that Kubernetes sets for services.
 pub struct Variables<'a>(pub BTreeMap<&'a str, &'a OsStr>);
 
-/// The value of a variable. It may be a secret.
+/// The name and value of an environment variable that is set. The value may be a secret.
 pub struct Given {
     pub variable: String,
     pub text: String,
@@ -44,7 +44,7 @@ impl<'a> Variables<'a> {
         Variables(all.filter(|(name, value)| !is_of_kubernetes(name, value)).collect())
     }
 
-    /// The variable with exactly this name, unless it is empty.
+    /// Returns the variable with exactly this name, or `None` if it is unset or empty.
     pub fn exact(&self, variable: &str) -> Result<Option<Given>, Problem> {
         let Some(value) = self.0.get(variable).filter(|value| !value.is_empty()) else {
             return Ok(None);
@@ -55,7 +55,8 @@ impl<'a> Variables<'a> {
         Ok(Some(Given { variable: variable.to_owned(), text: text.to_owned() }))
     }
 
-    /// The value of the variables with these names after the prefix, unless all are empty.
+    /// Looks up the unprefixed `names` under every prefix and in their `_FILE` forms. Returns
+    /// `None` if all are unset or empty, and fails if they disagree.
     pub fn get(&self, names: &[&str]) -> Result<Option<Given>, Problem> {
         let mut found = Vec::new();
         for variable in spellings(names) {
@@ -69,7 +70,7 @@ impl<'a> Variables<'a> {
         Ok(found.pop())
     }
 
-    /// A spelling of these names that is set, also to an empty value.
+    /// Returns the full name of any form of `names` that is set, even to an empty value.
     pub fn present(&self, names: &[&str]) -> Option<String> {
         let mut all = spellings(names).flat_map(|name| [format!("{name}_FILE"), name]);
         all.find(|name| self.0.contains_key(name.as_str()))
@@ -80,7 +81,7 @@ fn spellings(names: &[&str]) -> impl Iterator<Item = String> {
     names.iter().flat_map(|name| PREFIXES.map(|prefix| format!("{prefix}{name}")))
 }
 
-/// The content of the file that a variable names, without final line breaks.
+/// Reads the file that a variable names, stripping trailing line breaks.
 fn content(Given { variable, text: path }: Given) -> Result<Given, Problem> {
     let text = disk::read_text(Path::new(&path)).map_err(|error| {
         let advice = "the server's user must be able to read it: by default redis (999)";

@@ -1,4 +1,4 @@
-//! The command line of `redis-server`.
+//! Parses the `redis-server` command line.
 //!
 //! ```text
 //!  redis-server [FILE] [--name value …]… [-]     one word may have both: "--requirepass secret"
@@ -9,13 +9,13 @@ use std::path::PathBuf;
 
 use aryavarth_resp::split_inline;
 
-/// The error for a service that starts a Sentinel.
+/// The error shown when this program is started as a Sentinel.
 pub const NO_SENTINEL: &str = "this program is no Sentinel. There are two ways on: run a replicated \
     server with `sentinel-port`, whose nodes answer as Sentinels and need no further process; or keep \
     the Sentinels of Redis or Valkey, with their own image, and let them watch these servers. See \
     docs/sentinel.md";
 
-/// What the command line asks for.
+/// The action requested by a `redis-server` command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedisCall {
     Version,
@@ -23,31 +23,32 @@ pub enum RedisCall {
     Serve(RedisArguments),
 }
 
-/// The sources of the options of `redis-server`.
+/// The configuration passed to `redis-server`: a file, standard input and command-line options.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RedisArguments {
     pub file: Option<PathBuf>,
-    /// The working directory at the start, in which relative includes begin. The server leaves it.
+    /// The working directory at startup, against which relative includes are resolved. It is saved
+    /// because the server later changes directory.
     pub directory: PathBuf,
-    /// Whether standard input has more lines.
+    /// Whether additional configuration is read from standard input.
     pub reads_input: bool,
-    /// The lines of standard input.
+    /// The configuration text read from standard input.
     pub input: String,
-    /// The words of each option: its name without `--`, and its values.
+    /// The command-line options, each as its name without `--` followed by its values.
     pub options: Vec<Vec<String>>,
 }
 
 impl std::fmt::Debug for RedisArguments {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Values can be passwords.
+        // Omit the options, because their values can be passwords.
         f.debug_struct("RedisArguments").field("file", &self.file).finish_non_exhaustive()
     }
 }
 
 impl RedisCall {
-    /// Reads the words after the name of the program. The error is one line.
+    /// Parses the arguments that follow the program name. On failure, returns a one-line message.
     pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RedisCall, String> {
-        // The word may be a password.
+        // Identify an invalid argument by position only, because it may be a password.
         let words = words.into_iter().zip(1..).map(|(word, number)| {
             word.into_string().map_err(|_| format!("argument {number} is not UTF-8"))
         });
@@ -71,7 +72,7 @@ impl RedisCall {
         if let [file, after @ ..] = rest
             && !file.starts_with('-')
         {
-            // A script may pass an empty variable.
+            // Ignore an empty file name, which a script may pass from an unset variable.
             arguments.file = Some(PathBuf::from(file)).filter(|_| !file.is_empty());
             rest = after;
         }
@@ -86,7 +87,7 @@ impl RedisCall {
 
 fn options(words: &[&str]) -> Result<Vec<Vec<String>>, String> {
     let mut options: Vec<Vec<String>> = Vec::new();
-    // A name without a value takes the next word, even one that begins with dashes.
+    // An option that has no value yet consumes the next argument, even if that starts with dashes.
     let mut lacks_value = false;
     for (place, word) in words.iter().enumerate() {
         match word.strip_prefix("--").filter(|_| !lacks_value) {
@@ -94,7 +95,7 @@ fn options(words: &[&str]) -> Result<Vec<Vec<String>>, String> {
                 let mut option = split(option)?;
                 let is_followed = words.get(place + 1).is_some_and(|next| !next.starts_with("--"));
                 lacks_value = option.len() == 1;
-                // Scripts write `--save` without a value for an empty list.
+                // Scripts commonly pass `--save` without a value to mean no save points.
                 if lacks_value && !is_followed && option[0].eq_ignore_ascii_case("save") {
                     option.push(String::new());
                     lacks_value = false;
@@ -113,7 +114,7 @@ fn options(words: &[&str]) -> Result<Vec<Vec<String>>, String> {
     Ok(options)
 }
 
-/// The words of a line, which may be quoted. There is at least one.
+/// Splits a configuration line into arguments, honoring quotes. Fails if there are none.
 pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     split_inline(line.as_bytes(), |word| words.push(String::from_utf8(word.to_vec())))

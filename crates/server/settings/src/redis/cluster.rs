@@ -1,5 +1,5 @@
-//! The options of Redis Cluster that are parts of one setting here: the address of a node for its
-//! clients, and TLS between nodes.
+//! Maps Redis Cluster options onto this server's settings for a node's announced client address and
+//! for TLS between nodes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::super::error::{Place, Problem};
 use super::super::table::Config;
 use super::super::types::Switch;
 
-/// The values of the aliases that only show a setting, and where they were given.
+/// The values given for read-only aliases such as `cluster-announce-ip`, with their origins.
 #[derive(Default)]
 pub(super) struct ClusterOptions(BTreeMap<&'static str, (String, Place)>);
 
@@ -18,7 +18,8 @@ impl ClusterOptions {
         self.0.insert(alias, (value, place));
     }
 
-    /// Called after all options are read. As in Redis, a single server ignores them.
+    /// Applies the collected options to `config` after all options have been read. As in Redis, a
+    /// standalone server ignores them.
     pub fn apply(&self, config: &mut Config) -> Result<(), Problem> {
         if config.cluster == Switch::No && config.replicated == Switch::No {
             return Ok(());
@@ -78,7 +79,7 @@ impl ClusterOptions {
         }
     }
 
-    /// `None` for the default.
+    /// Returns the value of an option, or `None` if it is empty or 0, which are the defaults.
     fn value(&self, config: &Config, name: &str) -> Option<String> {
         let value = self.0.get(name).map_or_else(|| config.shown(name), |(value, _)| value.clone());
         Some(value).filter(|value| !value.is_empty() && value != "0")

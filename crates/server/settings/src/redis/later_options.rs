@@ -1,5 +1,5 @@
-//! The options without effect that Redis 8.8 and Valkey 9.1 have in addition to those of Redis 7, also
-//! hidden ones.
+//! Options that are accepted but ignored, which Redis 8.8 and Valkey 9.1 add to those of Redis 7.
+//! Hidden options are included.
 
 use super::options::{Group, INT, LONG, fixed, live};
 use super::rule::Rule::{Size, Switch, Text, Whole, Word, Words};

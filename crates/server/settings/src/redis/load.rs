@@ -1,4 +1,4 @@
-//! Applies the directives of `redis-server` to the settings.
+//! Applies `redis-server` configuration directives to the settings.
 
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,15 @@ use super::cluster::ClusterOptions;
 use super::options::option;
 use super::synonyms::usual_name;
 
-/// Files that include each other end here.
+/// Maximum nesting depth of `include` directives, which stops include cycles.
 const MAX_DEPTH: usize = 16;
 
-/// Replacement characters would change a password, and let different ones match.
+/// The error for a line that is not UTF-8. Lossy decoding would alter a password and could make
+/// different passwords match.
 const NOT_UTF_8: &str = "this line is not UTF-8: convert the file. To keep the bytes of a password, \
     give its SHA-256 in a `user` line, as `#HASH`";
 
-/// Options of old releases, which Redis 7 accepts and ignores or no longer has.
+/// Obsolete options that Redis 7 ignores or has removed.
 const IGNORED: [&str; 4] = [
     "gopher-enabled",
     "list-max-ziplist-entries",
@@ -31,13 +32,14 @@ const IGNORED: [&str; 4] = [
     "lua-replicate-commands",
 ];
 
-/// How the options of the modules of Redis 8 begin.
+/// Name prefixes of the options of the Redis 8 modules.
 const OF_MODULES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
 
-/// The files of the modules whose commands this server has, without `lib` and the extension.
+/// File names, without the `lib` prefix and extension, of the modules whose commands are built into
+/// this server.
 const BUILT_IN_MODULES: [&str; 3] = ["redisbloom", "redisearch", "rejson"];
 
-/// Settings with several values on a line.
+/// Settings that take several values on one line.
 pub(super) const SEVERAL: [&str; 7] = [
     "shutdown-on-sigint",
     "shutdown-on-sigterm",
@@ -48,7 +50,8 @@ pub(super) const SEVERAL: [&str; 7] = [
     "save",
 ];
 
-/// Numbers for which Redis has wider bounds. The nearest bound serves the same purpose.
+/// Numeric settings for which Redis allows a wider range. Out-of-range values are clamped, because
+/// the nearest bound serves the same purpose.
 const NEAREST: [&str; 13] = [
     "acllog-max-len",
     "client-query-buffer-limit",
@@ -65,12 +68,14 @@ const NEAREST: [&str; 13] = [
     "unixsocketperm",
 ];
 
-/// Protections that Redis lacks, so no script for Redis passes them empty on purpose.
+/// Security settings that must not be empty outside a file. Redis does not have them, so no script
+/// written for Redis leaves them empty on purpose.
 const NEVER_EMPTY: [&str; 2] = ["cluster-secret-file", "sentinel-password"];
 
-/// An option from another place than the file or the command line.
+/// A Redis option from a source other than the configuration file or command line, such as an image
+/// variable.
 pub struct Directive {
-    /// The name, and the values.
+    /// The option's name, followed by its values.
     pub words: Vec<String>,
     pub place: Place,
 }
@@ -81,7 +86,7 @@ impl Directive {
     }
 }
 
-/// Applies `defaults`, all options of `redis-server`, and `overrides`. Returns all errors.
+/// Applies `defaults`, then the `redis-server` arguments, then `overrides`, and returns all errors.
 pub fn load(
     config: &mut Config,
     defaults: &[Directive],
@@ -101,7 +106,8 @@ pub fn load(
     for option in &arguments.options {
         loader.directive(option, Place::Flag(without_value(&option[0]).to_owned()));
     }
-    // A shell may have put the same variable on the command line.
+    // Skip overrides that are already on the command line, where a shell may have expanded the same
+    // variable.
     for extra in overrides.iter().filter(|extra| !arguments.options.contains(&extra.words)) {
         loader.directive(&extra.words, extra.place.clone());
     }
@@ -109,23 +115,25 @@ pub fn load(
     loader.problems
 }
 
-/// `--name=value` is an error, whose message must not show the value.
+/// Strips `=value` from an option name, so that the error for `--name=value` does not reveal the
+/// value.
 fn without_value(name: &str) -> &str {
     name.split_once('=').map_or(name, |(name, _)| name)
 }
 
 struct Loader<'a> {
     config: &'a mut Config,
-    /// The working directory at the start of the server.
+    /// The server's working directory at startup.
     start: &'a Path,
-    /// The directory of relative paths: Redis enters `dir` as soon as it reads it.
+    /// The base directory for relative paths. It tracks `dir`, because Redis changes directory as
+    /// soon as it reads that option.
     base: PathBuf,
     depth: usize,
     problems: Vec<Problem>,
     cluster: ClusterOptions,
 }
 
-/// Why a directive is refused, with what to do.
+/// The reason why a directive was rejected, with advice on fixing it.
 struct Refused {
     what: String,
     advice: Option<String>,
@@ -170,7 +178,8 @@ impl Loader<'_> {
                 Err("must not be empty: set a value, or remove the option".into())
             }
             (name, _) if IGNORED.contains(&name) => Ok(()),
-            // The formats of Valkey, and the usual versions.
+            // Ignore Valkey's log formats, and an empty `tls-protocols`, which selects the default
+            // versions.
             ("log-format", ["legacy" | "logfmt"]) | ("tls-protocols", [""]) => Ok(()),
             ("include", [pattern]) => self.include(pattern),
             ("user", [_, ..]) => self.user(&values, &place),
@@ -188,7 +197,8 @@ impl Loader<'_> {
             }
             ("loadmodule", _) => Err("modules cannot be loaded: remove this line".into()),
             ("sentinel", _) => Err(NO_SENTINEL.into()),
-            // Without effect, such clients would get the permissions of the user `default`.
+            // If this option were ignored, clients with certificates would get the permissions of
+            // the `default` user.
             ("tls-auth-clients-user", [field]) if !field.eq_ignore_ascii_case("off") => Err(
                 "a certificate cannot log a client in: give the users passwords, and remove this line"
                     .into(),
@@ -226,7 +236,8 @@ impl Loader<'_> {
             let start = PathBuf::from(glob::Pattern::escape(&self.start.to_string_lossy()));
             let found = glob::glob(&start.join(&self.base).join(pattern).to_string_lossy());
             let found = found.map_err(|error| Refused::from(error.msg))?;
-            // A directory that cannot be read may have the file with the password.
+            // Fail on an unreadable directory, because it may contain the file that sets the
+            // password.
             let found = found.collect::<Result<Vec<PathBuf>, _>>();
             found.map_err(|error| Refused::from(error.to_string().as_str()))?
         } else {
@@ -252,7 +263,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Sets a setting, an alias of one, or an option without effect. `None` if there is none of this name.
+    /// Assigns a value to a setting, an alias or an ignored Redis option. Returns `None` if the
+    /// name is unknown.
     fn assign(
         &mut self,
         name: &str,
@@ -293,11 +305,11 @@ impl Loader<'_> {
                 self.base.push(text);
                 self.base.display().to_string()
             }
-            // Each line adds its points to those of the lines before.
+            // Each `save` line adds to the save points of earlier lines.
             "save" if !text.trim().is_empty() && !self.config.save.is_empty() => {
                 format!("{} {text}", (setting.show)(self.config))
             }
-            // The class of arrays, which this server lacks, has no events.
+            // Drop the `a` event class, because this server does not implement arrays.
             "notify-keyspace-events" => text.replace('a', ""),
             _ => text.to_owned(),
         };
@@ -315,7 +327,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Sets a number that only Redis accepts to the nearest bound.
+    /// Clamps a number that Redis accepts but this server does not to the nearest bound, and
+    /// records a message for the log.
     fn nearest(&mut self, setting: &Setting, text: &str) -> Option<()> {
         let Bounds { least, most } = setting.bounds.filter(|_| NEAREST.contains(&setting.name))?;
         let number = i64::try_from(parse_size(text)?).unwrap_or(i64::MAX);
@@ -326,7 +339,7 @@ impl Loader<'_> {
     }
 }
 
-/// The addresses of a `bind` line, which can have the names of hosts.
+/// Resolves any host names in a `bind` line to IP addresses.
 fn addresses(text: &str) -> Result<String, Refused> {
     let resolve = |word: &str| {
         let name = word.strip_prefix('-').unwrap_or(word);
@@ -344,7 +357,8 @@ fn addresses(text: &str) -> Result<String, Refused> {
     Ok(words.join(" "))
 }
 
-/// Some settings of this server begin like the options of the modules that it has built in.
+/// Returns whether `name` is a module option. Known settings are excluded, because some share a
+/// prefix with the built-in modules.
 fn is_of_module(name: &str) -> bool {
     let has_prefix = OF_MODULES.iter().any(|prefix| name.starts_with(prefix));
     name.contains('.') || has_prefix && Setting::find(name).is_none() && option(name).is_none()

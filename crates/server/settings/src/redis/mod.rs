@@ -1,4 +1,5 @@
-//! What `redis-server` reads: the options of Redis 7 and 8 and of Valkey, in its file and on its command line.
+//! Reads `redis-server` configuration: the options of Redis 7, Redis 8 and Valkey, from a file or
+//! the command line.
 //!
 //! ```text
 //!  redis.conf, includes ─┐                       ┌─▶ a setting of this server, by its name or an alias
@@ -6,8 +7,8 @@
 //!       --option value  ─┘                       └─▶ include, user, rename-command
 //! ```
 //!
-//! Invariant: what Redis accepts and what does no harm here is accepted, with the same bounds. A value
-//! that changes answers is obeyed or refused.
+//! Any option that Redis accepts and that is harmless here is accepted with the same bounds. A
+//! value that would change replies is either honored or rejected, and never ignored.
 
 mod arguments;
 mod cluster;
@@ -34,20 +35,21 @@ pub use rewrite::rewritten;
 pub use search_module::{SEARCH_NAMES, search_setting};
 pub use synonyms::{SYNONYMS, usual_name};
 
-/// The options of Redis that were given, and have no setting of their own here. Other crates
-/// cannot read their values: an option with an effect is a row of `table.rs`.
+/// The configured Redis options that have no equivalent setting here. Their values are private to
+/// this crate, because any option that has an effect belongs in `table.rs`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RedisOptions {
-    /// The values by the names of [`options()`].
+    /// The configured values, keyed by the names in [`options()`].
     given: BTreeMap<&'static str, String>,
-    /// Commands with their new names. An empty name removes a command.
+    /// Pairs of old and new command names from `rename-command`. An empty new name disables the
+    /// command.
     pub renamed_commands: Vec<(String, String)>,
-    /// What was read in another way than it was written, for the log.
+    /// Messages to log about settings that were not applied exactly as written.
     pub notes: Vec<String>,
 }
 
 impl RedisOptions {
-    /// The value of an option, or its default.
+    /// Returns the configured value of `option`, or its default.
     pub(crate) fn get(&self, option: &RedisOption) -> &str {
         self.given.get(option.name).map_or(option.default, String::as_str)
     }
@@ -56,12 +58,12 @@ impl RedisOptions {
         self.given.insert(option.name, value);
     }
 
-    /// The options with another value than the default, but without effect.
+    /// Returns the names of the options that are set to a non-default value but have no effect.
     pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
         options().filter(|option| self.get(option) != option.default).map(|option| option.name)
     }
 
-    /// The options whose values differ.
+    /// Returns the names of the options whose values differ from those in `other`.
     pub(super) fn differing(&self, other: &RedisOptions) -> Vec<&'static str> {
         let differs = |option: &&RedisOption| self.get(option) != other.get(option);
         options().filter(differs).map(|option| option.name).collect()
@@ -70,7 +72,7 @@ impl RedisOptions {
 
 impl fmt::Debug for RedisOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A value can be a password.
+        // Show only the names, because a value can be a password.
         f.debug_set().entries(self.given.keys()).finish()
     }
 }

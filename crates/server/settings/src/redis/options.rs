@@ -1,21 +1,23 @@
-//! The options of Redis that have no setting here. Clients and tools set and read them, so they are kept, without effect.
+//! Redis options that have no equivalent setting here. Clients and tools set and read them, so
+//! their values are stored, but they have no effect.
 //!
-//! Invariant: for a client, their values differ only by time, by statistics, or because this server
-//! keeps or serves more. Any other option is a row of `table.rs` or of `restricted.rs`.
+//! An option belongs here only if ignoring it is visible to clients solely through timing,
+//! statistics, or this server retaining or serving more. Any other option belongs in `table.rs` or
+//! `restricted.rs`.
 
 use super::later_options::LATER_GROUPS;
 use super::restricted::RESTRICTED;
 use super::rule::Rule;
 use super::rule::Rule::{Near, Scores, Size, Switch, Text, Whole, Word};
 
-/// An option of Redis.
+/// A Redis option that is accepted for compatibility.
 #[derive(Debug)]
 pub struct RedisOption {
     pub name: &'static str,
     pub rule: Rule,
-    /// The value as `CONFIG GET` shows it.
+    /// The default value, as `CONFIG GET` reports it.
     pub default: &'static str,
-    /// Whether `CONFIG SET` can change it.
+    /// Whether `CONFIG SET` can change the option.
     pub is_live: bool,
 }
 
@@ -32,7 +34,7 @@ pub(super) const fn live(name: &'static str, rule: Rule, default: &'static str) 
     RedisOption { name, rule, default, is_live: true }
 }
 
-/// An option that only the start can set.
+/// Declares an option that can only be set at startup.
 pub(super) const fn fixed(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
     RedisOption { name, rule, default, is_live: false }
 }
@@ -202,17 +204,17 @@ static GROUPS: &[Group] = &[
     },
 ];
 
-/// The options of which each value is accepted.
+/// Returns the groups of ignored options, which accept any valid value.
 pub fn groups() -> impl Iterator<Item = &'static Group> {
     GROUPS.iter().chain(LATER_GROUPS)
 }
 
-/// All options.
+/// Returns all compatibility options, both ignored and restricted.
 pub fn options() -> impl Iterator<Item = &'static RedisOption> {
     groups().flat_map(|group| group.options).chain(RESTRICTED.iter().map(|it| &it.option))
 }
 
-/// The option with this name, in any case.
+/// Looks up a compatibility option by name, ignoring case.
 pub fn option(name: &str) -> Option<&'static RedisOption> {
     options().find(|option| option.name.eq_ignore_ascii_case(name))
 }

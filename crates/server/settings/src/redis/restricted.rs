@@ -1,5 +1,5 @@
-//! Options that would change answers in a way that this server lacks. Such a value is refused, at
-//! the start and by `CONFIG SET`. The default is always accepted.
+//! Redis options that can request behavior that this server does not implement. Such values are
+//! rejected both at startup and by `CONFIG SET`, while the default is always accepted.
 
 use super::super::check::Mismatch;
 use super::super::table::Config;
@@ -9,7 +9,7 @@ use super::rule::Rule::{Switch, Text, Whole, Word};
 
 pub struct Restricted {
     pub option: RedisOption,
-    /// Whether the server behaves as a value asks that is not the default.
+    /// Returns whether the server already behaves as a given non-default value requests.
     holds: fn(&Config, &str) -> bool,
     pub what: &'static str,
     pub advice: &'static str,
@@ -19,7 +19,8 @@ const fn only_default(option: RedisOption, what: &'static str, advice: &'static 
     Restricted { option, holds: |_, _| false, what, advice }
 }
 
-/// Redis ignores an option for clusters on a single server, too.
+/// Declares an option that must keep its default in a cluster. A standalone server ignores it, as
+/// Redis does.
 const fn only_default_in_cluster(
     option: RedisOption,
     what: &'static str,
@@ -120,7 +121,7 @@ pub static RESTRICTED: &[Restricted] = &[
     announced(live("cluster-announce-tls-port", Whole(0, 65_535), "0")),
 ];
 
-/// The values that the server would not obey.
+/// Returns a conflict for each option whose value the server cannot honor.
 pub fn unmet(config: &Config) -> impl Iterator<Item = Mismatch> {
     RESTRICTED.iter().filter_map(|Restricted { option, holds, what, advice }| {
         let value = config.redis.get(option);

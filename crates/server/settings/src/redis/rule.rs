@@ -1,36 +1,36 @@
-//! The values that Redis accepts for an option, and how `CONFIG GET` shows them.
+//! Validates the values of Redis options and normalizes them for `CONFIG GET`.
 
 use super::super::kind::{parse_integer, within};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 use super::super::units::parse_size;
 
-/// The values of an option.
+/// Describes the values that a Redis option accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum Rule {
     Switch,
-    /// A whole number with bounds.
+    /// An integer within inclusive bounds.
     Whole(i64, i64),
-    /// A whole number. One that is out of bounds becomes the nearest bound.
+    /// An integer that is clamped to the bounds if it is out of range.
     Near(i64, i64),
-    /// A size with bounds.
+    /// A size in bytes within inclusive bounds.
     Size(i64, i64),
-    /// One of these words.
+    /// Exactly one of the listed keywords.
     Word(&'static [&'static str]),
-    /// One or several of these words.
+    /// One or more of the listed keywords.
     Words(&'static [&'static str]),
     Text,
-    /// Three numbers from -2000 to 2000.
+    /// Three OOM score adjustments, each from -2000 to 2000.
     Scores,
 }
 
 impl Rule {
-    /// Whether a line of the file may have several arguments.
+    /// Returns whether the option takes several arguments in a configuration file.
     pub fn takes_several(self) -> bool {
         matches!(self, Rule::Words(_) | Rule::Scores)
     }
 
-    /// The value as `CONFIG GET` shows it.
+    /// Validates `text` and returns it in the normalized form that `CONFIG GET` reports.
     pub fn parse(self, text: &str) -> Result<String, Refusal> {
         match self {
             Rule::Switch => word(text, &["yes", "no"]).ok_or(Refusal::NotYesOrNo),

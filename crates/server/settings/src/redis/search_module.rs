@@ -1,6 +1,6 @@
-//! The names that the settings of searches have in `FT.CONFIG`, and as arguments of `loadmodule`.
+//! The names that search settings have in `FT.CONFIG` and in `loadmodule` arguments.
 
-/// Each name of the module, and that of its setting or option.
+/// Maps each RediSearch parameter name to the corresponding setting or option.
 pub const SEARCH_NAMES: &[(&str, &str)] = &[
     ("CURSOR_MAX_IDLE", "search-cursor-max-idle"),
     ("DEFAULT_DIALECT", "search-default-dialect"),
@@ -24,7 +24,7 @@ pub const SEARCH_NAMES: &[(&str, &str)] = &[
     ("WORKERS", "search-workers"),
 ];
 
-/// The setting for a name of the module, in any case.
+/// Returns the setting for a RediSearch parameter name, ignoring case.
 pub fn search_setting(name: &[u8]) -> Option<&'static str> {
     SEARCH_NAMES.iter().find(|it| it.0.as_bytes().eq_ignore_ascii_case(name)).map(|it| it.1)
 }

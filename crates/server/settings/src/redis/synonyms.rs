@@ -1,6 +1,6 @@
-//! Second names of settings and options: the older ones of Redis, and the newer ones of Valkey.
+//! Alternative names for settings and options: legacy Redis names and newer Valkey names.
 
-/// Each synonym, and the usual name.
+/// Pairs of a synonym and its canonical name.
 pub const SYNONYMS: &[(&str, &str)] = &[
     ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
     ("bgsave-cpulist", "bgsave_cpulist"),
@@ -30,7 +30,7 @@ pub const SYNONYMS: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// The usual name for a synonym in any case, or else `name`.
+/// Returns the canonical name for a synonym, ignoring case. Other names are returned unchanged.
 pub fn usual_name(name: &str) -> &str {
     let found = SYNONYMS.iter().find(|(synonym, _)| synonym.eq_ignore_ascii_case(name));
     found.map_or(name, |(_, usual)| usual)

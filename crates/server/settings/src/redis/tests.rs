@@ -1,4 +1,5 @@
-//! `redis-server` by example. The texts of errors are those of Redis where it has them.
+//! Tests for `redis-server` configuration. Error messages match those of Redis wherever it has an
+//! equivalent.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -66,7 +67,7 @@ fn options_have_several_forms() {
         ("900 1 60 5", LogLevel::Warn)
     );
     assert_eq!(shown(&started(&["--save", "900", "1", "--save", ""]), "save"), "");
-    // A name without a value takes the next word.
+    // An option without a value consumes the next argument, even if that starts with `--`.
     assert_eq!(started(&["--requirepass", "--secret"]).requirepass, Secret::new("--secret"));
     assert_eq!(started(&["--requirepass", ""]).requirepass, Secret::new(""));
     assert_eq!(call(&["--version"]), Ok(RedisCall::Version));
@@ -79,7 +80,7 @@ fn defaults_are_those_of_redis() {
     let addresses: Vec<String> = config.bind.iter().map(ToString::to_string).collect();
     assert_eq!((addresses.join(" ").as_str(), config.admin_address), ("* -::*", None));
     assert_eq!((config.port, config.protected_mode), (6379, Switch::Yes));
-    // Variables are defaults for the file and the command line.
+    // Environment variables have lower precedence than the file and the command line.
     let environment = [("ARYAVARTH_PORT", "1"), ("ARYAVARTH_TIMEOUT", "9")];
     let environment = environment.map(|(name, value)| (name.into(), value.into())).to_vec();
     let config = Config::load(&Sources { environment, ..sources(&["--port", "2"]) }).unwrap();
@@ -100,7 +101,7 @@ fn a_password_is_never_changed_silently() {
         assert!(said.contains("redis.conf:2") && said.contains("not UTF-8"), "{said}");
         assert!(!said.contains("hunter"), "{said}");
     }
-    // A comment may have any bytes, and a password may end with a no-break space.
+    // A comment may contain arbitrary bytes, and a password may end with a no-break space.
     std::fs::write(&path, b"# caf\xe9\nrequirepass caf\xc3\xa9\xc2\xa0\r\n").unwrap();
     assert_eq!(started(&file).requirepass, Secret::new("caf\u{e9}\u{a0}"));
     let words = [b"--requirepass".to_vec(), b"hunter\xe9".to_vec()].map(OsString::from_vec);

@@ -1,4 +1,4 @@
-//! An option that changes the answers of a Redis is obeyed or refused.
+//! Checks that every Redis option that affects replies is either honored or rejected.
 
 use std::ffi::OsString;
 
@@ -6,14 +6,15 @@ use super::super::redis::{RESTRICTED, groups};
 use super::super::{Config, LiveConfig, RedisCall, Setting, Sources};
 use super::Scratch;
 
-/// Each has a test of its effect among those of the server.
+/// Redis options that are honored. The server's tests cover the effect of each.
 const OBEYED: &str = "aof-load-truncated availability-zone hll-sparse-max-bytes replica-serve-stale-data \
     slowlog-entry-max-argc slowlog-entry-max-string-len stop-writes-on-bgsave-error \
     stream-idmp-duration stream-idmp-maxsize stream-node-max-bytes stream-node-max-entries unixsocketgroup";
 
 const CLUSTER: &str = "--cluster-enabled yes";
 
-/// Other options, an option, and a value that is refused beside them.
+/// Rejected configurations, each as the other options in effect, an option name and its rejected
+/// value.
 const REFUSED: [(&str, &str, &str); 20] = [
     ("", "replica-read-only", "no"),
     ("", "import-mode", "yes"),
@@ -98,9 +99,9 @@ fn a_node_announces_the_address_that_redis_would() {
     }
 }
 
-/// Before you add an option to a group, make sure that its values differ for a client only by
-/// time, by statistics, or because more data is kept. Otherwise give it a row in `table.rs` or
-/// `restricted.rs`.
+/// Before adding an option to an ignored group, make sure that ignoring it is visible to clients
+/// only through timing, statistics or more data being retained. Otherwise, it belongs in `table.rs`
+/// or `restricted.rs`.
 #[test]
 fn only_reviewed_options_are_ignored() {
     let ignored: Vec<&str> = groups().flat_map(|it| it.options).map(|it| it.name).collect();

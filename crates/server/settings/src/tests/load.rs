@@ -1,4 +1,4 @@
-//! File, environment, flags, and everything that can be wrong with them.
+//! Tests for loading settings from the file, the environment and flags, including error reporting.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::ffi::OsStringExt;
@@ -348,7 +348,7 @@ fn lists_are_words_outside_the_file() {
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
 }
 
-/// Kubernetes sets these variables in each pod if there is a service with this name.
+/// Kubernetes injects these variables into every pod if a service is named `aryavarth`.
 #[test]
 fn variables_of_kubernetes_are_passed_over() {
     let url = "tcp://10.96.0.7:6379";
@@ -366,7 +366,7 @@ fn variables_of_kubernetes_are_passed_over() {
     assert!(Config::load(&from(&[("ARYAVARTH_PORTS", "7000")], &[])).is_err());
 }
 
-/// A script that leaves one empty by mistake would start a server without protection.
+/// A script that leaves a security setting empty by mistake must not start an unprotected server.
 #[test]
 fn empty_secrets_outside_the_file_are_refused() {
     for name in ["requirepass", "aclfile", "cluster-secret-file"] {

@@ -1,4 +1,4 @@
-//! The rules of the settings, each by example.
+//! Tests for the settings crate, and the fixtures that they share.
 
 mod ignored;
 mod load;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Config, ConfigError, LiveConfig, Sources};
 
-/// A file of settings in a directory of its own.
+/// A configuration file in its own temporary directory.
 struct Scratch {
     directory: tempfile::TempDir,
 }
@@ -47,7 +47,7 @@ impl Scratch {
         Config::load(&self.sources())
     }
 
-    /// The errors of a load, one a line, with the file's name alone.
+    /// Loads the file and returns its errors, one per line, with the directory stripped from paths.
     fn errors(&self) -> String {
         let directory = format!("{}/", self.directory.path().display());
         self.load().unwrap_err().to_string().replace(&directory, "")
@@ -58,7 +58,7 @@ impl Scratch {
     }
 }
 
-/// The errors of a file.
+/// Returns the errors from loading a configuration file that contains `text`.
 fn errors_of(text: &str) -> String {
     Scratch::new(text).errors()
 }
@@ -69,13 +69,13 @@ fn from(environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Sources {
     Sources { environment: environment.collect(), flags: flags.collect(), ..Sources::default() }
 }
 
-/// The names of the settings that two servers have different.
+/// Returns the names of the settings that differ between two configurations.
 fn differing(one: &Config, other: &Config) -> Vec<&'static str> {
     let settings = super::SETTINGS.iter().filter(|setting| !(setting.same)(one, other));
     settings.map(|setting| setting.name).collect()
 }
 
-/// A file of the repository.
+/// Resolves `path` relative to the repository root.
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)
 }

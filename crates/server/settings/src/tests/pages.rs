@@ -1,4 +1,5 @@
-//! What is written about the settings is what they are. `UPDATE=1 cargo test` writes it again.
+//! Checks that the generated settings documentation is up to date. Run `UPDATE=1 cargo test` to
+//! regenerate it.
 
 use super::super::{Config, SETTINGS, commented_file, documentation};
 use super::{Scratch, differing, in_repository};
@@ -35,7 +36,7 @@ fn the_file_says_the_defaults() {
         })
         .collect();
     assert_eq!(settings.len(), SETTINGS.len());
-    // Everything taken out of its comment, the file changes nothing.
+    // Uncommenting every setting in the sample file must give the default configuration.
     let config = Scratch::new(&settings.join("\n")).load().unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
     let untouched = Scratch::new(&lines).load().unwrap();

@@ -1,12 +1,13 @@
-//! Each spelling of a protection is in force, or the start fails and names the place.
+//! Checks that however a security protection is requested, it either takes effect or startup fails
+//! with an error that names the source.
 
 use self::Outcome::{Fails, Has};
 use crate::{Config, RedisCall, Setting, Sources};
 
 enum Outcome {
-    /// The start succeeds, and this setting has this value.
+    /// Startup succeeds, and the named setting has the given value.
     Has(&'static str, &'static str),
-    /// The error contains this text.
+    /// Startup fails with an error that contains this text.
     Fails(&'static str),
 }
 
@@ -15,11 +16,12 @@ const OPEN: Outcome = Has("requirepass", "");
 const NO_PASSWORD: Outcome = Fails("asks for a password");
 const NO_TLS: Outcome = Fails("asks for TLS");
 
-/// Variables with `;` between them, the options of `redis-server`, and the outcome. `@` is a
-/// directory with the files of [`load`], and `CERTS` stands for the three variables of certificates.
+/// A test case: environment variables separated by `;`, `redis-server` options, and the expected
+/// outcome. `@` expands to the directory of files created by [`load`], and `CERTS` to the three
+/// certificate variables.
 type Case = (&'static str, &'static str, Outcome);
 
-/// These hold with and without a command.
+/// Cases that apply in the container image, whether or not the container has a command.
 const IN_IMAGE: &[Case] = &[
     ("REDIS_PASSWORD=hunter2", "", PROTECTED),
     ("VALKEY_PASSWORD=hunter2", "--appendonly yes", PROTECTED),
@@ -43,14 +45,14 @@ const IN_IMAGE: &[Case] = &[
         Has("removed", "KEYS DEBUG"),
     ),
     ("REDIS_ALLOW_REMOTE_CONNECTIONS=False", "", Has("bind", "127.0.0.1")),
-    // Unreadable.
+    // Variables that name an unreadable file.
     ("REDIS_PASSWORD_FILE=@/missing", "", Fails("missing cannot be read")),
     ("VALKEY_PASSWORD_FILE=@", "", Fails("cannot be read")),
     ("REDIS_TLS_ENABLED_FILE=@/missing", "", Fails("cannot be read")),
     ("REDIS_DISABLE_COMMANDS_FILE=@/missing", "", Fails("cannot be read")),
     ("REDIS_EXTRA_FLAGS_FILE=@/missing", "", Fails("cannot be read")),
     ("REDIS_OVERRIDES_FILE=@/missing", "", Fails("cannot be read")),
-    // Empty.
+    // Variables and files with empty or missing values.
     ("REDIS_PASSWORD_FILE=@/empty;ALLOW_EMPTY_PASSWORD=yes", "", Fails("empty is empty")),
     ("REDIS_PASSWORD_FILE=@/empty", "--requirepass ''", Fails("empty is empty")),
     ("REDIS_PASSWORD=", "", Fails("REDIS_PASSWORD: must not be empty")),
@@ -65,7 +67,7 @@ const IN_IMAGE: &[Case] = &[
     ("REDIS_ACLFILE=@/open;ALLOW_EMPTY_PASSWORD=no", "", NO_PASSWORD),
     ("REDIS_ACLFILE=@/open;REDIS_PASSWORD=", "", Fails("must not be empty")),
     ("REDIS_ACLFILE=@/closed;ALLOW_EMPTY_PASSWORD=no", "", Has("requirepass", "")),
-    // Misspelled.
+    // Misspelled variable names and values.
     ("REDIS_PASWORD=hunter2", "", NO_PASSWORD),
     ("REDIS_PASS=hunter2", "", NO_PASSWORD),
     ("REDSI_PASSWORD=hunter2", "", NO_PASSWORD),
@@ -83,7 +85,7 @@ const IN_IMAGE: &[Case] = &[
     ("REDIS_ACL_FILE=/users", "", Fails("asks for a file of users")),
     ("REDIS_DISABLED_COMMANDS=KEYS", "", Fails("asks for disabled commands")),
     ("REDIS_ALLOW_REMOTE_CONNECTIONS=never", "", Fails("neither yes nor no")),
-    // Conflicting.
+    // Sources that contradict each other.
     ("REDIS_PASSWORD=hunter2;VALKEY_PASSWORD=other", "", Fails("differs from REDIS_PASSWORD")),
     ("REDIS_PASSWORD=other;REDIS_PASSWORD_FILE=@/secret", "", Fails("differs from")),
     ("REDIS_PASSWORD=hunter2;ARYAVARTH_REQUIREPASS=other", "", Fails("differs from")),
@@ -91,7 +93,7 @@ const IN_IMAGE: &[Case] = &[
     ("REDIS_TLS_ENABLED=no;VALKEY_TLS_ENABLED=yes", "", Fails("differs from")),
     ("REDIS_TLS_ENABLED=yes;CERTS", "--tls-port 0 --port 7", NO_TLS),
     ("REDIS_ALLOW_REMOTE_CONNECTIONS=no", "--bind 0.0.0.0", Fails("--bind overrides it")),
-    // What applications and Kubernetes set.
+    // Variables that applications and Kubernetes commonly set, which must not prevent startup.
     ("REDIS_PASSWORD=other;REDISPASS=other", "--requirepass hunter2", PROTECTED),
     ("REDIS_PASSWORD_FILE=@/missing", "--requirepass hunter2", PROTECTED),
     ("REDIS_PASSWORD=other", "--user default on >a", Has("requirepass", "")),

@@ -1,9 +1,9 @@
-//! `CONFIG` knows every name of Redis 7.2.
+//! Checks that `CONFIG` recognizes every setting name of Redis 7.2.
 
 use super::super::{Config, EnabledFor, LiveConfig, Seconds, Sources, Switch};
 use super::{Scratch, from};
 
-/// The names in the reply of Redis 7.2 to `CONFIG GET *`.
+/// The names that Redis 7.2 returns for `CONFIG GET *`.
 const NAMES: &str = "\
     acl-pubsub-default aclfile acllog-max-len active-defrag-cycle-max active-defrag-cycle-min \
     active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower \

@@ -1,4 +1,4 @@
-//! `CONFIG REWRITE`.
+//! Tests for `CONFIG REWRITE`.
 
 use std::os::unix::fs::PermissionsExt;
 

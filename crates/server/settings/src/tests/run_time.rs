@@ -1,4 +1,5 @@
-//! `CONFIG GET` and `CONFIG SET`. The texts are those of a real server where it has the setting.
+//! Tests for `CONFIG GET` and `CONFIG SET`. For settings that Redis has, the expected replies come
+//! from a real Redis server.
 
 use std::time::Duration;
 
@@ -24,14 +25,14 @@ fn message(live: &LiveConfig, pairs: &[(&str, &str)]) -> String {
     set(live, pairs).unwrap_err().to_string()
 }
 
-/// The value of one name.
+/// Returns the value that `CONFIG GET` reports for `name`.
 fn shown(live: &LiveConfig, name: &str) -> String {
     let found = live.get(&[name.as_bytes()], |_, _| panic!("no pattern"));
     assert_eq!(found.len(), 1, "{name}");
     found[0].1.clone()
 }
 
-/// A stand-in for the server's patterns: a prefix and a star.
+/// A minimal substitute for the server's glob matcher, which supports only `prefix*`.
 fn prefix(pattern: &[u8], name: &[u8]) -> bool {
     pattern.strip_suffix(b"*").is_some_and(|prefix| name.starts_with(prefix))
 }
@@ -80,7 +81,8 @@ fn get_answers_as_redis_does() {
     }
     let none: Vec<(String, String)> = Vec::new();
     assert_eq!(live.get(&[b"nosuch", b"user"], prefix), none);
-    // As it was asked for, but patterns show the name itself; nothing twice.
+    // An exact name is echoed as it was sent, a pattern returns canonical names, and no setting
+    // appears twice.
     let found = live.get(&[b"MAXCLIENTS", b"MAXC*", b"slowlog-l*", b"slowlog-m*"], prefix);
     let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["MAXCLIENTS", "slowlog-log-slower-than", "slowlog-max-len"]);
@@ -319,7 +321,8 @@ fn options_of_redis_are_listed_by_topic_whether_they_have_an_effect_or_not() {
     }
 }
 
-/// The server would accept the value, and later look for the local folder `s3:`.
+/// Without this check, the server would accept a URL and later look for a local directory named
+/// `s3:`.
 #[test]
 fn the_files_for_a_followed_redis_are_no_urls() {
     for name in ["tls-client-cert-file", "tls-client-key-file"] {

@@ -1,4 +1,4 @@
-//! The table itself.
+//! Consistency checks for the settings table.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,7 +55,7 @@ fn bounds_hold_and_are_reported() {
         let Some(Bounds { least, most }) = setting.bounds else { continue };
         let mut config = Config::default();
         let written = |number: i64| {
-            // A time needs its unit; sizes and numbers are numbers.
+            // Durations need a unit, whereas sizes and counts can be plain numbers.
             if setting.shape == <Span as Kind>::SHAPE {
                 format!("{number}ms")
             } else {
@@ -107,7 +107,7 @@ fn the_store_has_the_bounds_of_the_engine() {
     assert!(format!("{:?}", config.store_options()).contains("Interval(7ms)"));
 }
 
-/// A node with smaller limits than the others follows them all the same.
+/// A node with lower size limits than the others must still be able to replicate their writes.
 #[test]
 fn the_store_takes_what_clients_may_not_write() {
     let key = Bytes(10);

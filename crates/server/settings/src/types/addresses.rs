@@ -1,4 +1,4 @@
-//! Settings with addresses to listen on.
+//! The addresses in the `bind` setting.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,10 +7,10 @@ use super::super::kind::{Kind, Written, each, list};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// What to do if the machine lacks an address.
+/// What to do if a bind address is not available on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {
-    /// The server does not start.
+    /// Startup fails.
     Fails,
     /// The address is skipped.
     Skipped,
@@ -20,12 +20,12 @@ pub enum Absence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BindAddress {
     pub address: IpAddr,
-    /// What to do if the machine lacks the address.
+    /// What to do if the address is not available on this machine.
     pub absence: Absence,
 }
 
 impl BindAddress {
-    /// Parses `*`, `::*` or an address. A leading `-` allows the machine to lack it.
+    /// Parses `*`, `::*` or an IP address. A leading `-` marks the address as optional.
     fn parse(text: &str) -> Option<BindAddress> {
         let (absence, address) = match text.strip_prefix('-') {
             Some(rest) => (Absence::Skipped, rest),
@@ -39,7 +39,7 @@ impl BindAddress {
         Some(BindAddress { address, absence })
     }
 
-    /// All addresses. Some machines have no IPv6.
+    /// Returns the wildcard addresses. IPv6 is optional, because some machines do not support it.
     pub(crate) fn all() -> Vec<BindAddress> {
         vec![
             BindAddress { address: Ipv4Addr::UNSPECIFIED.into(), absence: Absence::Fails },
@@ -47,7 +47,7 @@ impl BindAddress {
         ]
     }
 
-    /// The loopback addresses. Some machines have no IPv6.
+    /// Returns the loopback addresses. IPv6 is optional, because some machines do not support it.
     pub(crate) fn loopback() -> Vec<BindAddress> {
         vec![
             BindAddress { address: IpAddr::V4(Ipv4Addr::LOCALHOST), absence: Absence::Fails },

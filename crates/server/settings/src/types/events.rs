@@ -1,4 +1,4 @@
-//! Classes of keyspace events, in the notation of Redis.
+//! The keyspace event classes of `notify-keyspace-events`, in Redis notation.
 
 use super::super::kind::Kind;
 use super::super::refusal::Refusal;
@@ -8,7 +8,7 @@ use super::super::setting::Bounds;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyEvents(u16);
 
-/// The letters in the order of Redis.
+/// The letter for each event class, in the order in which Redis prints them.
 const LETTERS: [(char, KeyEvents); 14] = [
     ('g', KeyEvents::GENERIC),
     ('$', KeyEvents::STRING),
@@ -28,35 +28,35 @@ const LETTERS: [(char, KeyEvents); 14] = [
 
 impl KeyEvents {
     pub const NONE: KeyEvents = KeyEvents(0);
-    /// Commands on keys of any type, such as `DEL`.
+    /// Events from commands that apply to keys of any type, such as `DEL`.
     pub const GENERIC: KeyEvents = KeyEvents(1);
-    /// Commands on strings.
+    /// Events from string commands.
     pub const STRING: KeyEvents = KeyEvents(1 << 1);
-    /// Commands on lists.
+    /// Events from list commands.
     pub const LIST: KeyEvents = KeyEvents(1 << 2);
-    /// Commands on sets.
+    /// Events from set commands.
     pub const SET: KeyEvents = KeyEvents(1 << 3);
-    /// Commands on hashes.
+    /// Events from hash commands.
     pub const HASH: KeyEvents = KeyEvents(1 << 4);
-    /// Commands on sorted sets.
+    /// Events from sorted set commands.
     pub const SORTED_SET: KeyEvents = KeyEvents(1 << 5);
-    /// Keys whose time has passed.
+    /// Events for keys that have expired.
     pub const EXPIRED: KeyEvents = KeyEvents(1 << 6);
-    /// Keys that were removed because of `maxmemory`.
+    /// Events for keys that were evicted because of `maxmemory`.
     pub const EVICTED: KeyEvents = KeyEvents(1 << 7);
-    /// Commands on streams.
+    /// Events from stream commands.
     pub const STREAM: KeyEvents = KeyEvents(1 << 8);
-    /// Commands on module types.
+    /// Events from commands on module types.
     pub const MODULE: KeyEvents = KeyEvents(1 << 9);
-    /// Keys that did not exist before.
+    /// Events for newly created keys.
     pub const NEW: KeyEvents = KeyEvents(1 << 10);
-    /// Reads of keys that do not exist.
+    /// Events for reads of keys that do not exist.
     pub const MISS: KeyEvents = KeyEvents(1 << 11);
-    /// Events are published to a channel for each key.
+    /// Publishes events on a `__keyspace` channel for each key (`K`).
     pub const BY_KEY: KeyEvents = KeyEvents(1 << 12);
-    /// Events are published to a channel for each event.
+    /// Publishes events on a `__keyevent` channel for each event type (`E`).
     pub const BY_EVENT: KeyEvents = KeyEvents(1 << 13);
-    /// What `A` stands for.
+    /// The event classes that the letter `A` enables.
     const ALL: KeyEvents = KeyEvents(0b11_1111_1111);
 
     pub fn from_bits(bits: u16) -> KeyEvents {
@@ -71,7 +71,7 @@ impl KeyEvents {
         self.0 & other.0 == other.0
     }
 
-    /// Whether events of this class are published.
+    /// Returns whether events of this class are published, which also requires `K` or `E`.
     pub fn wants(self, class: KeyEvents) -> bool {
         self.contains(class) && self.0 & (KeyEvents::BY_KEY.0 | KeyEvents::BY_EVENT.0) != 0
     }

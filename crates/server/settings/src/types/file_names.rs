@@ -1,4 +1,5 @@
-//! Names of the files of a Redis in `dir`. Each has a type, because each has its own error reply.
+//! The names of Redis persistence files in `dir`. Each setting has its own type, because each has a
+//! different error reply.
 
 use super::super::kind::Kind;
 use super::super::refusal::Refusal;
@@ -6,7 +7,7 @@ use super::super::setting::Bounds;
 
 macro_rules! file_names {
     ($($type:ident = $refusal:literal;)+) => {$(
-        /// A name without a directory.
+        /// A file or directory name that contains no path separator.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct $type(pub(crate) String);
 

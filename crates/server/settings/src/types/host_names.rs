@@ -1,4 +1,4 @@
-//! Settings with lists of host names.
+//! Settings that hold a list of host names.
 
 use super::super::kind::{Kind, Written, each, list};
 use super::super::refusal::Refusal;

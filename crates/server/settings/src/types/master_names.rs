@@ -1,19 +1,20 @@
-//! The names under which clients ask the Sentinel port for the leader.
+//! The master names that clients use to look up the leader on the Sentinel port.
 
 use super::super::kind::{Kind, Written, each, list};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// Each name gets its own events, so these limit what a failover sends to a subscriber.
+/// Maximum number of master names. Each name has its own events, so this bounds how much a failover
+/// sends to a subscriber.
 const MAX_NAMES: usize = 16;
 const MAX_LENGTH: usize = 128;
 
-/// The name of a master in Redis Sentinel. Case matters.
+/// The case-sensitive name of a master in Redis Sentinel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterName(String);
 
 impl MasterName {
-    /// The name in the examples of Redis, and the default of many applications.
+    /// Returns the default name, `mymaster`, which the Redis examples and many applications use.
     pub fn usual() -> Vec<MasterName> {
         vec![MasterName("mymaster".to_owned())]
     }
@@ -28,7 +29,7 @@ impl Kind for Vec<MasterName> {
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<MasterName>, Refusal> {
         let names = each(text, |name| {
-            // `INFO` separates its fields with commas and equals signs.
+            // Reject commas and equals signs, because `INFO` uses them as separators.
             let is_part = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'=');
             match name.len() <= MAX_LENGTH && name.bytes().all(is_part) {
                 true => Ok(MasterName(name.to_owned())),

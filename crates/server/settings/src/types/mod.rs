@@ -1,4 +1,4 @@
-//! Types of settings.
+//! The value types used by settings.
 
 mod addresses;
 mod events;

@@ -1,4 +1,4 @@
-//! Settings with units: sizes, times and file modes.
+//! Setting types for sizes, durations and file modes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::super::units::{parse_size, parse_span, show_size, show_span};
 pub struct Bytes(pub u64);
 
 impl Bytes {
-    /// The size as a length in memory.
+    /// Returns the size as a `usize`, saturating if it does not fit.
     pub fn length(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
@@ -26,7 +26,7 @@ impl Kind for Bytes {
 
     fn parse(text: &str, bounds: Option<Bounds>) -> Result<Bytes, Refusal> {
         let bytes = parse_size(text).ok_or(Refusal::NotMemory)?;
-        // Clients receive bounds in bytes, as from Redis.
+        // Errors for clients give the bounds in bytes, as in Redis.
         let number = i64::try_from(bytes).map_err(|_| Refusal::NotMemory)?;
         within(number, bounds, |bound| bound.to_string())?;
         Ok(Bytes(bytes))
@@ -54,7 +54,7 @@ impl Kind for Bytes {
     }
 }
 
-/// A size in bytes, or a part of `maxmemory`.
+/// A size given either in bytes or as a percentage of `maxmemory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
     Size(Bytes),
@@ -62,7 +62,7 @@ pub enum Share {
 }
 
 impl Share {
-    /// The size in bytes. 0 for a part of a `maxmemory` without limit.
+    /// Resolves the size to bytes. A percentage of an unlimited `maxmemory` is 0.
     pub fn of(self, maxmemory: Bytes) -> u64 {
         match self {
             Share::Size(size) => size.0,
@@ -116,7 +116,8 @@ macro_rules! plain_times {
         pub struct $type(pub i64);
 
         impl $type {
-            /// The time. `None` for 0 or less, which switches the setting off.
+            /// Returns the duration, or `None` if the value is zero or negative, which disables the
+            /// setting.
             #[inline]
             pub fn above_zero(self) -> Option<Duration> {
                 u64::try_from(self.0).ok().filter(|number| *number > 0).map($build)
@@ -161,19 +162,19 @@ impl Seconds {
 }
 
 impl Microseconds {
-    /// The time. `None` if it is negative, which switches the setting off.
+    /// Returns the duration, or `None` if the value is negative, which disables the setting.
     #[inline]
     pub fn from_zero(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_micros)
     }
 }
 
-/// A time that is written with its unit.
+/// A duration that is written with a unit, such as `500ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
 impl Span {
-    /// The time. `None` for 0, which switches the setting off.
+    /// Returns the duration, or `None` if it is zero, which disables the setting.
     pub fn above_zero(self) -> Option<Duration> {
         Some(self.0).filter(|span| !span.is_zero())
     }
@@ -197,13 +198,12 @@ impl Kind for Span {
     }
 }
 
-/// The mode of a file, written in octal as in Redis. 0 keeps the mode that the operating system
-/// sets.
+/// File permissions, written in octal as in Redis. 0 keeps the operating system's default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileMode(pub u32);
 
 impl FileMode {
-    /// The mode to set, if any.
+    /// Returns the permissions to apply, or `None` to keep the default.
     pub fn to_set(self) -> Option<u32> {
         Some(self.0).filter(|mode| *mode != 0)
     }
@@ -221,7 +221,7 @@ impl Kind for FileMode {
 
     fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<FileMode, Refusal> {
         match written.value {
-            // `700` and `0o700` have the same meaning.
+            // Read the digits as octal, so that `700` means the same as `0o700`.
             DeValue::Integer(integer) if [8, 10].contains(&integer.radix()) => {
                 FileMode::parse(integer.as_str(), bounds)
             }

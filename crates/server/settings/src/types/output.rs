@@ -1,4 +1,4 @@
-//! The limits of unsent replies, in the notation of Redis.
+//! The `client-output-buffer-limit` setting, which limits unsent replies.
 
 use std::time::Duration;
 
@@ -7,29 +7,30 @@ use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 use super::super::units::{parse_size, show_size};
 
-/// The limits of a client's unsent replies.
+/// Limits on the size of a client's unsent replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputLimit {
-    /// Above this size in bytes, the client is disconnected at once. 0 for no limit.
+    /// Size in bytes above which the client is disconnected immediately, or 0 for no limit.
     pub hard: u64,
-    /// Above this size in bytes, the client is disconnected after some time. 0 for no limit.
+    /// Size in bytes above which the client is disconnected after `soft_seconds`, or 0 for no
+    /// limit.
     pub soft: u64,
-    /// This time, in seconds.
+    /// Number of seconds for which the client may stay above the soft limit.
     pub soft_seconds: u64,
 }
 
-/// The limits by class of client.
+/// The output buffer limits for each class of client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
-    /// For subscribers and `MONITOR`.
+    /// The limits for Pub/Sub subscribers and `MONITOR` clients.
     pub pubsub: OutputLimit,
 }
 
-/// How long a client may read no replies, if the limit has no time.
+/// How long a client may go without reading its replies if `soft_seconds` is 0.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How to treat classes of clients that this server does not have.
+/// How to handle Redis client classes that this server does not have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherClasses {
     PassedOver,
@@ -39,12 +40,12 @@ enum OtherClasses {
 impl OutputLimit {
     pub const NONE: OutputLimit = OutputLimit { hard: 0, soft: 0, soft_seconds: 0 };
 
-    /// How long a client may exceed the soft limit.
+    /// Returns how long a client may exceed the soft limit.
     pub fn soft_time(&self) -> Duration {
         Duration::from_secs(self.soft_seconds)
     }
 
-    /// How long a client may read no replies while its requests wait.
+    /// Returns how long a client may go without reading replies while it has requests waiting.
     pub fn stall_time(&self) -> Duration {
         Some(self.soft_time()).filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT)
     }
@@ -57,13 +58,13 @@ impl OutputLimit {
 }
 
 impl OutputLimits {
-    /// Those of Redis: a client that only listens may fall behind by a few megabytes.
+    /// The Redis defaults, which let a subscriber fall behind by a few megabytes.
     pub const DEFAULT: OutputLimits = OutputLimits {
         normal: OutputLimit::NONE,
         pubsub: OutputLimit { hard: 32 << 20, soft: 8 << 20, soft_seconds: 60 },
     };
 
-    /// Parses any number of `class hard soft seconds`.
+    /// Applies one or more `class hard soft seconds` groups to these limits.
     fn after(mut self, text: &str, others: OtherClasses) -> Result<OutputLimits, Refusal> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {

@@ -1,10 +1,10 @@
-//! Percentiles, in the notation of Redis.
+//! The list of percentiles in `latency-tracking-info-percentiles`.
 
 use super::super::kind::{Kind, each};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// Numbers from 0 to 100.
+/// A list of percentiles, each from 0 to 100.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Percentiles(pub Vec<f64>);
 

@@ -1,10 +1,11 @@
-//! The setting `save`: when the RDB file is written.
+//! The `save` setting, which determines when the RDB file is written.
 
 use super::super::kind::Kind;
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// Pairs of seconds since the last save, and changes since then.
+/// The conditions that trigger a save, each as a number of seconds and a number of changes since
+/// the last save.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SavePoints(Vec<[u64; 2]>);
 
@@ -17,7 +18,7 @@ impl SavePoints {
         self.0.is_empty()
     }
 
-    /// Whether the time and the changes of any point are reached.
+    /// Returns whether any save point has reached both its time and its number of changes.
     pub fn is_reached(&self, seconds: u64, changes: u64) -> bool {
         self.0.iter().any(|[after, least]| seconds > *after && changes >= *least)
     }

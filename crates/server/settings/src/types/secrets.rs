@@ -1,4 +1,4 @@
-//! Settings that must not be printed.
+//! Setting types whose values must not appear in logs or error messages.
 
 use std::fmt;
 
@@ -9,17 +9,17 @@ use super::super::kind::{Kind, Written, list};
 use super::super::refusal::Refusal;
 use super::super::setting::{Bounds, Secrecy};
 
-/// A secret. `Debug` does not show it.
+/// A secret string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// An empty text means no secret.
+    /// Wraps a secret. An empty string means that none is set.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
 
-    /// The secret, if there is one.
+    /// Returns the secret in plain text, or `None` if none is set.
     pub fn reveal(&self) -> Option<&str> {
         Some(self.0.as_str()).filter(|text| !text.is_empty())
     }
@@ -44,18 +44,18 @@ impl Kind for Secret {
     }
 }
 
-/// The ACL rules of a user.
+/// A user's name and ACL rules, as written in the configuration.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UserLine {
     /// The rules, such as `alice on >secret ~app:* +@read`, without the leading `user`.
     pub line: String,
-    /// Where the rules are, for errors.
+    /// Where the user was defined, for error messages.
     pub place: Place,
 }
 
 impl fmt::Debug for UserLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The rules contain passwords, but the name, which is first, does not.
+        // Show only the username, because the rules can contain passwords.
         let name = self.line.split_ascii_whitespace().next().unwrap_or_default();
         write!(f, "UserLine({name} *** at {})", self.place)
     }

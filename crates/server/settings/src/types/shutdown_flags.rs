@@ -1,4 +1,5 @@
-//! The settings `shutdown-on-sigint` and `shutdown-on-sigterm`, which have the options of `SHUTDOWN`.
+//! The `shutdown-on-sigint` and `shutdown-on-sigterm` settings, which take the options of
+//! `SHUTDOWN`.
 
 use super::super::declare::words;
 use super::super::kind::Kind;
@@ -10,13 +11,14 @@ words! {
         Default = "default",
         Save = "save",
         NoSave = "nosave",
-        /// Does not wait for replicas.
+        /// Shuts down without waiting for replicas.
         Now = "now",
-        /// Stops even if the save fails.
+        /// Shuts down even if the final save fails.
         Force = "force",
-        /// Of Valkey. A node always waits until it is safe to stop.
+        /// Accepted for Valkey compatibility. A node always waits until it is safe to shut down.
         Safe = "safe",
-        /// Of Valkey. A node always hands its shards over.
+        /// Accepted for Valkey compatibility. A node always hands over its shards before shutting
+        /// down.
         Failover = "failover",
     }
 }
@@ -25,7 +27,7 @@ words! {
 pub struct ShutdownFlags(Vec<ShutdownFlag>);
 
 impl ShutdownFlags {
-    /// `None` if the flags contradict each other.
+    /// Creates a set of flags, or returns `None` if it contains both `save` and `nosave`.
     pub fn new(flags: Vec<ShutdownFlag>) -> Option<ShutdownFlags> {
         let flags = ShutdownFlags(flags);
         (!flags.has(ShutdownFlag::Save) || !flags.has(ShutdownFlag::NoSave)).then_some(flags)

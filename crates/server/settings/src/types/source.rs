@@ -1,4 +1,4 @@
-//! The setting `replicaof`: the Redis that this server follows.
+//! The `replicaof` setting, which names the Redis primary that this server replicates from.
 
 use std::fmt::{self, Display};
 
@@ -6,7 +6,8 @@ use super::super::kind::Kind;
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// The address of a Redis, or of a Sentinel. `name@host` selects one master of a Sentinel.
+/// The address of a Redis primary or Sentinel. A host of the form `name@host` selects one of a
+/// Sentinel's masters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     pub host: String,
@@ -14,7 +15,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// The source in `host port`. `None` for anything else.
+    /// Parses `host port`, or returns `None` if `text` has any other form.
     pub fn parse(text: &str) -> Option<Source> {
         let (host, port) = text.split_once(' ')?;
         let port = port.parse().ok().filter(|port| *port > 0)?;

@@ -1,4 +1,4 @@
-//! Settings with a few allowed words.
+//! Setting types whose value is one of a fixed set of keywords.
 
 use super::super::declare::words;
 use super::super::kind::{Kind, Written, each};
@@ -16,14 +16,14 @@ words! {
     /// Whether clients must present a certificate when they connect with TLS.
     pub enum ClientCertificates {
         No = "no",
-        /// A certificate is checked if the client presents one.
+        /// A certificate is verified if the client presents one.
         Optional = "optional",
         Yes = "yes",
     }
 }
 
 words! {
-    /// The reply to a search that has reached its timeout.
+    /// Whether a search that times out fails or returns an empty result.
     pub enum OnTimeout {
         Fail = "fail",
         Return = "return",
@@ -38,7 +38,7 @@ words! {
 }
 
 words! {
-    /// The lowest level of messages that are logged.
+    /// The minimum severity of the messages that are logged.
     pub enum LogLevel {
         Error = "error",
         Warn = "warn",
@@ -51,7 +51,7 @@ words! {
 words! {
     pub enum LogFormat {
         Text = "text",
-        /// One JSON object per line.
+        /// Writes one JSON object per line.
         Json = "json",
     }
 }
@@ -59,19 +59,19 @@ words! {
 words! {
     /// What a node does with a command for a shard that another node leads.
     pub enum Routing {
-        /// It answers `MOVED`, as clients of Redis Cluster expect.
+        /// Replies with `MOVED`, as Redis Cluster clients expect.
         Redirect = "redirect",
-        /// It forwards the command.
+        /// Forwards the command to the shard's leader.
         Forward = "forward",
     }
 }
 
 words! {
-    /// Which node of a replicated server answers reads that reach a follower.
+    /// Which node of a replicated server answers reads that are sent to a follower.
     pub enum ReplicaReads {
-        /// The leader, so that a client reads all acknowledged writes.
+        /// The leader answers, so clients see all acknowledged writes.
         Leader = "leader",
-        /// The follower, as a replica of Redis does.
+        /// The follower answers from its own data, like a Redis replica.
         Local = "local",
     }
 }
@@ -79,15 +79,16 @@ words! {
 words! {
     /// What a node does if its store has corruption that cannot be repaired in place.
     pub enum OnCorruption {
-        /// A new node replaces it, in the same directory.
+        /// The node is replaced by a new node in the same directory.
         Replace = "replace",
-        /// It does not start, or continues with the intact data, until an operator intervenes.
+        /// The node refuses to start, or keeps running with its intact data, until an operator
+        /// intervenes.
         Stop = "stop",
     }
 }
 
 words! {
-    /// How a leader makes sure that it still leads before it answers a read.
+    /// How a leader confirms its leadership before answering a read.
     pub enum Reads {
         Lease = "lease",
         ReadIndex = "read-index",
@@ -95,7 +96,7 @@ words! {
 }
 
 words! {
-    /// The channels that new users may use.
+    /// The Pub/Sub channels that new users may access by default.
     pub enum ChannelsOfNewUsers {
         All = "allchannels",
         None = "resetchannels",
@@ -103,7 +104,7 @@ words! {
 }
 
 words! {
-    /// Who can open the console.
+    /// Who can open the web console.
     pub enum ConsoleReach {
         All = "all",
         Local = "local",
@@ -128,7 +129,7 @@ words! {
 words! {
     /// When compaction compresses values.
     pub enum Compression {
-        /// While the data is larger than the memory.
+        /// Compresses values only while the data is larger than memory.
         Auto = "auto",
         Always = "always",
         Never = "never",
@@ -136,11 +137,12 @@ words! {
 }
 
 words! {
-    /// How a replica of Redis loads a snapshot. Here only `Swapdb` differs from the others.
+    /// How a replica loads a snapshot (`repl-diskless-load`). All variants except `Swapdb` behave
+    /// the same here.
     pub enum DisklessLoad {
         Disabled = "disabled",
         OnEmptyDb = "on-empty-db",
-        /// The old data stays until the snapshot is complete.
+        /// Keeps the old data until the snapshot has been loaded completely.
         Swapdb = "swapdb",
         Flushdb = "flushdb",
         FlushBeforeLoad = "flush-before-load",
@@ -148,9 +150,9 @@ words! {
 }
 
 words! {
-    /// The oldest release that can follow this server.
+    /// The oldest Redis release that can replicate from this server.
     pub enum ReplicaFormat {
-        /// What each replica announces that it can read.
+        /// Uses the format that each replica announces support for.
         Auto = "auto",
         Redis6 = "redis-6",
         Redis7 = "redis-7",
@@ -160,9 +162,9 @@ words! {
 }
 
 words! {
-    /// The oldest release that can load the RDB file.
+    /// The oldest Redis or Valkey release that can load the RDB file.
     pub enum RdbFormat {
-        /// The oldest one that keeps all data.
+        /// Uses the oldest format that preserves all data.
         Auto = "auto",
         Redis7 = "redis-7",
         Redis7_4 = "redis-7.4",
@@ -256,7 +258,7 @@ impl Kind for Vec<TlsVersion> {
         Ok(versions)
     }
 
-    /// In Redis, no version means all secure ones.
+    /// Parses a new list of versions. As in Redis, an empty list enables all secure versions.
     fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
         Self::parse(if text.is_empty() { "TLSv1.2 TLSv1.3" } else { text }, bounds)
     }

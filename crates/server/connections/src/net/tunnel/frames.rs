@@ -1,22 +1,24 @@
-//! The bytes of a link: frames of many tunnels, one after the other.
+//! The wire format of a link, which interleaves the frames of many tunnels. Each frame has this
+//! layout:
 //!
 //! ```text
 //!  [kind u8][tunnel u64 LE][length u32 LE][payload]
 //! ```
 
-/// The number of a tunnel within its link. The follower chooses it.
+/// Identifies a tunnel within its link. IDs are assigned by the follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TunnelId(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'b> {
-    /// Begins a tunnel, with the state of its client's session.
+    /// Opens a tunnel, and carries the encoded state of the client's session.
     Open(&'b [u8]),
-    /// Requests or replies.
+    /// Carries raw request or reply bytes.
     Data(&'b [u8]),
-    /// The sender has read this number of bytes, and accepts as many more.
+    /// Grants flow control credit: the sender has consumed this many bytes and can accept that many
+    /// more.
     Credit(u32),
-    /// The sender writes no more data, but still reads.
+    /// The sender will write no more data, but is still reading.
     Finish,
     /// The sender has closed its end.
     Close,
@@ -41,7 +43,7 @@ impl<'b> Frame<'b> {
         into.extend_from_slice(payload);
     }
 
-    /// Takes the first frame from `bytes`; `None` if it is malformed.
+    /// Decodes the first frame in `bytes` and advances past it. Returns `None` if it is malformed.
     pub fn take(bytes: &mut &'b [u8]) -> Option<(TunnelId, Frame<'b>)> {
         let (kind, rest) = bytes.split_first()?;
         let (tunnel, rest) = rest.split_first_chunk()?;

@@ -1,4 +1,4 @@
-//! Two ends of a link, whose messages the test carries.
+//! Tunnel tests, which pass messages between the two ends of a link by hand.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn carry(from: &Link, to: &Arc<Link>) -> Received {
     to.receive(&messages.concat()).unwrap()
 }
 
-/// The links of a follower and a leader, and both ends of a tunnel.
+/// Returns a follower's link, a leader's link, and both ends of a tunnel between them.
 fn connected() -> (Arc<Link>, Arc<Link>, Tunnel, Tunnel) {
     let follower = Arc::<Link>::default();
     let leader = Arc::<Link>::default();

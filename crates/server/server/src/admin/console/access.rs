@@ -1,4 +1,5 @@
-//! Which user a request has. The console admits no user whom the ports for clients would refuse.
+//! Determines the user of a console request. The console never admits a user that the client ports
+//! would reject.
 
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_base::clock;
@@ -14,16 +15,19 @@ use super::json::Refusal;
 use crate::command::registry;
 
 pub enum Access {
-    /// Sees measurements, and no keys.
+    /// An unauthenticated request, which can see metrics but no keys.
     Anonymous,
-    /// Has not logged in to a server that needs no password. Reads as `default`, and cannot write.
+    /// An unauthenticated request to a server that requires no password. It can read as the
+    /// `default` user, but cannot write.
     Visitor(Login),
     User(Login),
 }
 
 impl Access {
+    /// Determines the access level of a request from its session token, if it has one.
+    ///
     /// # Errors
-    /// If the request has a token that is not valid any more.
+    /// Fails if the request carries a token that is no longer valid.
     pub fn of(
         console: &Console,
         acl: &AclStore,
@@ -57,7 +61,7 @@ impl Access {
         self.login().cloned().ok_or_else(absent)
     }
 
-    /// Refuses a change without a login.
+    /// Rejects writes unless the user has logged in.
     pub fn check(&self, effect: Effect) -> Result<(), Refusal> {
         match (effect, self) {
             (Effect::Reads, _) | (Effect::Writes, Access::User(_)) => Ok(()),
@@ -65,7 +69,7 @@ impl Access {
         }
     }
 
-    /// The database with this number, if the user may select it.
+    /// Returns the database with the given number, provided that the user may select it.
     pub fn select(
         &self,
         databases: &Databases,
@@ -79,25 +83,27 @@ impl Access {
         Ok(database)
     }
 
-    /// Whether the user may run this command.
+    /// Returns whether the user may run the command `words` in database 0.
     pub fn permits<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
         self.permits_in(Database::FIRST, words)
     }
 
-    /// Whether the user may run this command, and see the values of all keys in its reply.
+    /// Returns whether the user may run the command `words` and see the values of all keys in its
+    /// reply.
     pub fn sees_all_values(&self, words: &[&str]) -> bool {
         let known = self.login().zip(registry::resolve(words));
         known.is_some_and(|(login, spec)| login.last_seen().sees_all_values(spec))
     }
 
-    /// Whether the user may run this command in a database.
+    /// Returns whether the user may run the command `words` in `database`.
     pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));
         known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words, database).is_ok())
     }
 }
 
-/// Refuses all logins if each client on the network needs a certificate.
+/// Rejects all console logins if network clients must present a certificate, which the console
+/// cannot verify.
 pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
     let config = config.current();
     if config.port == 0
@@ -111,8 +117,9 @@ pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A user without a password is protected by the reach of the client port. The admin endpoint may
-/// reach further, so only a browser that could use that port as well is admitted.
+/// Checks that `login` may be used from this browser. A passwordless user is protected only by who
+/// can reach the client port. The admin endpoint may be more widely reachable, so such a user is
+/// admitted only from a browser that could also use that port.
 pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<(), Refusal> {
     admit_logins(config)?;
     if !login.last_seen().needs_no_password() {
@@ -124,7 +131,7 @@ pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<()
         ));
     }
     let config = config.current();
-    // A listed name stands for a proxy, whose clients can claim to be local.
+    // An entry in `admin-hosts` implies a proxy, whose remote clients could claim to be local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if !reaches_port {
         return Err(Refusal::forbidden(

@@ -1,7 +1,7 @@
-//! `/api/activity`: slow commands, busiest keys and clients of this node.
+//! `/api/activity`, which reports this node's slow commands, busiest keys and clients.
 //!
-//! Durations, counts and names of commands are public, as in `/metrics`. Everything that a client
-//! has chosen needs the permission for the command that would show it.
+//! Durations, counts and command names are public, as in `/metrics`. Any data supplied by a client
+//! requires permission for the command that would otherwise reveal it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Access
     })
 }
 
-/// The clients that have sent the most bytes.
+/// Describes the clients that have sent the most bytes.
 fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
     let has_details = access.permits(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
@@ -83,7 +83,7 @@ fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
         row
     };
     let mut all = clients.all();
-    // Each count is read once, as it changes during the sort.
+    // Cache the sort keys, because the counters can change concurrently during the sort.
     all.sort_by_cached_key(|client| Reverse(client.traffic().received));
     json!({
         "count": all.len(),

@@ -1,16 +1,17 @@
-//! The commands of the key browser. None of them can ask for more than a page. `prompt` has the rules
-//! for typed commands.
+//! The allowlist of commands for the key browser, none of which can request more than one page of
+//! data. Commands typed by the user are checked by `prompt` instead.
 
 use aryavarth_types::integer::parse_i64;
 use aryavarth_types::types::ValueType;
 
-/// Maximum number of keys or elements of a page.
+/// Maximum number of keys or elements per page.
 const MAX_COUNT: i64 = 1000;
-/// Maximum number of bytes of a part of a string.
+/// Maximum number of bytes that can be read from a string in one command.
 const MAX_BYTES: i64 = 64 << 10;
 
-/// In a form, `_` is any word. `count` is the size of a page. `last` and `end` are the last
-/// element and the last byte of a range whose start is the word before. `A|B` is either word.
+/// Templates for the allowed read commands. `_` matches any argument, `A|B` matches either keyword,
+/// and `count` matches a page size. `last` and `end` match the final element index or byte offset
+/// of a range that starts at the preceding argument.
 const READS: &[&str] = &[
     "SCAN _ MATCH _ COUNT count",
     "SCAN _ MATCH _ COUNT count TYPE _",
@@ -68,7 +69,7 @@ pub enum Effect {
     Writes,
 }
 
-/// `None` if the console does not run the command.
+/// Classifies a command as a read or a write, or returns `None` if it is not on the allowlist.
 pub fn effect<W: AsRef<[u8]>>(words: &[W]) -> Option<Effect> {
     let is_in = |forms: &[&str]| forms.iter().any(|form| has_form(words, form));
     if is_in(READS) || is_in_table_of_types(words) {
@@ -82,7 +83,8 @@ fn deletes_page<W: AsRef<[u8]>>(words: &[W]) -> bool {
     matches!(words, [name, keys @ ..] if name.as_ref() == b"DEL" && keys.len() <= MAX_COUNT as usize)
 }
 
-/// Whether it asks for the length or the summary of a value.
+/// Returns whether the command is one that the type table lists for getting a value's length or
+/// summary.
 fn is_in_table_of_types<W: AsRef<[u8]>>(words: &[W]) -> bool {
     let types = ValueType::all().map(ValueType::info);
     let mut names =

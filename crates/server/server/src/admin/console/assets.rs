@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the program.
+//! Serves the console's static files, which are embedded in the binary.
 
 use aryavarth_types::types::ModuleType;
 use axum::extract::Path;
@@ -37,7 +37,7 @@ pub async fn file(Path(name): Path<String>) -> Response {
     }
 }
 
-/// A script with what the table of types says of module types.
+/// Generates a JavaScript module that describes the module types in the type table.
 fn module_types() -> String {
     let rows = ModuleType::all().map(ModuleType::info).map(|it| {
         let (length, unit) = it.length.map(|it| (it.command, it.unit)).unzip();

@@ -1,7 +1,9 @@
-//! `/api/backups`: the backups in the storage of `backup-to`, and the times that they can restore.
+//! `/api/backups`, which lists the backups at the `backup-to` destination and the points in time
+//! that they can restore.
 //!
-//! The answer comes from the names of the objects, as that of `aryavarth backups --list-only`. A
-//! listing can outlast a request, so it runs in the background, and a request gets the last one.
+//! Like `aryavarth backups --list-only`, it relies on object names alone. Listing the storage can
+//! take longer than an HTTP request is allowed to, so it runs in the background and each request
+//! receives the most recent result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +20,20 @@ use super::browser::Browser;
 use super::json::{Answer, Json};
 use crate::backup::Destination;
 
-/// A listing costs requests to the storage. The pause after it is at least this long, and
-/// [`PAUSE_FACTOR`] times its duration.
+/// Minimum delay between listings, each of which costs object storage requests. The delay is also
+/// at least [`PAUSE_FACTOR`] times the duration of the previous listing.
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
-/// Only the newest are shown.
+/// Maximum number of backup histories to show, newest first.
 const MAX_HISTORIES: usize = 20;
 const MAX_FULLS: usize = 200;
 
 #[derive(Default)]
 pub struct Listing {
-    /// By the monotonic clock. `Duration::MAX` while a listing runs.
+    /// The monotonic time at which the next listing is due, or `Duration::MAX` while one is
+    /// running.
     due: Duration,
-    /// The last listing that has succeeded.
+    /// The result of the last successful listing.
     found: Value,
     error: Option<String>,
 }
@@ -46,7 +49,8 @@ pub async fn show(
     if clock::monotonic() >= listing.due {
         let console = Arc::clone(&console);
         let destination = Arc::clone(destination);
-        // Not a task of this runtime: its end would wait for the storage.
+        // Use a plain thread, because a blocking task would make the runtime's shutdown wait for
+        // the object storage.
         let thread = std::thread::Builder::new().name("aryavarth-listing".to_owned());
         match thread.spawn(move || list(&console, &destination)) {
             Ok(_) => listing.due = Duration::MAX,
@@ -78,7 +82,7 @@ fn list(console: &Console, destination: &Destination) {
     listing.error = found.map(|found| listing.found = found).err().map(|error| error.to_string());
 }
 
-/// Times are milliseconds since 1970.
+/// Describes a backup history as JSON, with times in milliseconds since the Unix epoch.
 fn describe(History { id, catalog, .. }: &History) -> Value {
     let row = |state: &'static str| move |full: &Full| (full.time, full.attempt.shard, state);
     let mut fulls: Vec<_> = catalog.fulls.iter().map(row("complete")).collect();

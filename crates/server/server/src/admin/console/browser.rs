@@ -1,10 +1,12 @@
-//! Where a request comes from. Requests that another web site makes are refused.
+//! Identifies where a console request comes from, and rejects cross-site requests.
 //!
-//! The token of a session is in a header and not in a cookie, so another site cannot use a session.
-//! The checks here protect what needs no token: the login, and a server without a password.
+//! The session token is sent in a header rather than a cookie, so another site cannot use an
+//! existing session. The checks in this module protect what needs no token: the login itself, and a
+//! server without a password.
 //!
-//! An application on this machine may fetch a URL, or call a webhook, that an attacker has chosen. It
-//! sends none of the console's own headers, so its request gets no user without a password.
+//! They also defend against server-side request forgery, where an application on this machine
+//! fetches a URL or calls a webhook chosen by an attacker. Such a request lacks the console's
+//! custom headers, so it is never admitted as a passwordless user.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,10 +25,10 @@ use super::json::Refusal;
 const TOKEN: &str = "x-console-token";
 /// The console's page sends this header with each request.
 const PAGE: &str = "x-console-page";
-/// Headers by which proxies name the client.
+/// Headers whose presence shows that a request has passed through a proxy.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// The addresses of a connection to the admin endpoint.
+/// The remote and local addresses of a connection to the admin endpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct Ends {
     pub peer: SocketAddr,
@@ -36,7 +38,7 @@ pub struct Ends {
 #[derive(Clone)]
 pub struct Browser {
     pub ends: Ends,
-    /// Whether it runs on this machine, and has loaded the page from a loopback address.
+    /// Whether the browser runs on this machine and loaded the page from a loopback address.
     pub is_local: bool,
     /// Whether the request has a header that only the console's page sends.
     pub is_page: bool,
@@ -44,23 +46,25 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// The origin of its commands.
+    /// Returns the connection origin to which this browser's commands are attributed.
     pub fn origin(&self) -> Origin {
         Origin::Network { peer: self.ends.peer, local: self.ends.local }
     }
 }
 
-/// Refuses a request that `admin-console` excludes.
+/// Middleware that rejects requests not permitted by the `admin-console` setting.
 pub async fn check_reach(
     State(console): State<Arc<Console>>,
     Extension(ends): Extension<Ends>,
     request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    // The proxy of a service mesh connects from a loopback address to the pod's address.
+    // Check the local address too, because a service mesh proxy connects from a loopback address to
+    // the pod's address.
     let is_local =
         ends.local.ip().to_canonical().is_loopback() && is_local(ends.peer.ip(), request.headers());
-    // Until the server runs, the console has only its static files.
+    // Before the server has started, the console serves only static files, so all requests are
+    // allowed.
     match console.slot.server().map(|server| server.config.current().admin_console) {
         None | Some(ConsoleReach::All) => {}
         Some(ConsoleReach::Local) if is_local => {}
@@ -71,14 +75,15 @@ pub async fn check_reach(
     Ok(next.run(request).await)
 }
 
-/// Adds the [`Browser`] to a request, or refuses the request.
+/// Middleware that rejects cross-site requests and attaches a [`Browser`] to all others.
 pub async fn identify(
     Extension(ends): Extension<Ends>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
     let headers = request.headers();
-    // A form cannot send this type, and a script of another site needs a permission for it.
+    // An HTML form cannot send this content type, and a cross-site script would need CORS
+    // permission to do so.
     let is_json = text(headers, "content-type") == Some("application/json");
     if !is_same_origin(headers) || (request.method() == Method::POST && !is_json) {
         return Err(Refusal::forbidden("The request does not come from the console's page."));
@@ -94,7 +99,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// The host and port of the page that has made the request.
+/// Returns the host and port of the page that made the request, from its `Origin` header.
 fn page_host(headers: &HeaderMap) -> Option<&str> {
     text(headers, "origin").map(|origin| origin.split_once("://").map_or("?", |(_, host)| host))
 }
@@ -102,12 +107,14 @@ fn page_host(headers: &HeaderMap) -> Option<&str> {
 fn is_same_origin(headers: &HeaderMap) -> bool {
     match text(headers, "sec-fetch-site") {
         Some(site) => matches!(site, "same-origin" | "none"),
-        // Browsers send that header only over HTTPS and to loopback addresses.
+        // Browsers send `Sec-Fetch-Site` only over HTTPS or to loopback addresses, so fall back to
+        // comparing `Origin` with `Host`.
         None => page_host(headers).is_none_or(|host| Some(host) == text(headers, "host")),
     }
 }
 
-/// Only loopback names count: a neighbour in the network can rebind a name such as `db.local`.
+/// Returns whether a request comes directly from this machine. Only loopback host names count,
+/// because another machine on the network could rebind a name such as `db.local`.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
     peer.to_canonical().is_loopback()
         && text(headers, "host").is_some_and(is_loopback)

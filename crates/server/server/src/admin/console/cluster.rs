@@ -1,4 +1,4 @@
-//! `/api/cluster`: the answer of `CLUSTER STATUS`; `null` for a single server.
+//! `/api/cluster`, which returns the output of `CLUSTER STATUS`, or `null` on a standalone server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::Console;
 use super::json::{Answer, Json, Refusal};
 use crate::one_server;
 
-/// How long an answer is reused. It comes from the leader of the meta group, which browsers must not
-/// be able to keep busy.
+/// How long the cluster status is cached, so that browsers cannot overload the meta group's leader,
+/// which produces it.
 const FRESH: Duration = Duration::from_secs(1);
 
 type Status = Result<Value, String>;
 
-/// The last answer, and its time by the monotonic clock.
+/// The most recent cluster status, with the monotonic time at which it was fetched.
 #[derive(Default)]
 pub struct Cache(Arc<Mutex<Option<(Duration, Status)>>>);
 
@@ -38,7 +38,7 @@ pub async fn show(State(console): State<Arc<Console>>) -> Answer {
     status.map(Json).map_err(Refusal::unavailable)
 }
 
-/// Waits for another node.
+/// Fetches the cluster status. This can block while waiting for another node.
 fn status(cluster: Option<&Clustered>) -> Status {
     let Some(cluster) = cluster else { return Ok(Value::Null) };
     let node = cluster.node.get().ok_or("The node is starting.")?;

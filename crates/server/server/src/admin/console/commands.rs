@@ -24,7 +24,7 @@ use super::{Console, connection};
 use crate::proxy::read_at_node;
 use crate::server::Server;
 
-/// Maximum length of a request, in bytes.
+/// Maximum size of a request body, in bytes.
 pub const MAX_BODY: usize = 1 << 20;
 const MAX_COMMANDS: usize = 1000;
 
@@ -61,7 +61,8 @@ pub async fn run(
     Ok(Json(json!({ "replies": replies.iter().map(json::from_reply).collect::<Vec<_>>() })))
 }
 
-/// The commands, and whether any of them writes.
+/// Parses the commands and checks them against the allowlist. Returns them along with whether any
+/// of them writes.
 fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), Refusal> {
     let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
     let mut parsed = Vec::new();
@@ -76,7 +77,8 @@ fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), 
     Ok((parsed, effect))
 }
 
-/// `SCAN` has no key by which it could be routed. The other node checks the permissions again.
+/// Runs `SCAN` on a specific node, since it has no key by which it could be routed. That node
+/// checks the user's permissions again.
 async fn scan_at(
     server: &Arc<Server>,
     node: NodeId,

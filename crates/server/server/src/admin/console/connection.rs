@@ -1,5 +1,5 @@
-//! A client connection for one request of the console. A worker serves it like any other, so that
-//! permissions, routing, limits and the slow log apply.
+//! Opens an internal client connection for each console request. A worker serves it like any other
+//! connection, so permissions, routing, limits and the slow log all apply.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -19,12 +19,14 @@ use super::browser::Browser;
 use super::json::Refusal;
 use crate::server::Server;
 
-/// Maximum bytes of all replies to a request.
+/// Maximum total size of the replies to one console request, in bytes.
 pub const MAX_REPLIES: usize = 4 << 20;
-/// Shorter than the life of an HTTP connection, so that the browser learns the reason.
+/// Time limit for a request's commands. It is shorter than the HTTP connection timeout so that the
+/// browser receives an explanation.
 pub const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Sends commands as a user in a database, or as a new client. Returns a reply for each.
+/// Runs `commands` with the given user and database, or as a new client if `login` is `None`.
+/// Returns one reply per command.
 pub async fn exchange(
     server: &Server,
     browser: &Browser,
@@ -37,7 +39,8 @@ pub async fn exchange(
     let (reader, mut writer) = stream.split();
     let mut requests = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut requests));
-    // Both at once: a worker reads no more requests while its replies wait.
+    // Send and receive concurrently to avoid a deadlock, because a worker stops reading requests
+    // while its replies are unread.
     let send = async { writer.write_all(&requests).await.map_err(|_| unanswered(effect)) };
     let both = async { tokio::try_join!(send, receive(reader, commands.len(), effect)) };
     let ((), replies) =
@@ -72,7 +75,7 @@ async fn receive(
     while replies.len() < count {
         let length = reader.read(&mut buffer).await.unwrap_or(0);
         if length == 0 {
-            // The server may have said why it closes the connection.
+            // The last reply may be an error that explains why the server closed the connection.
             return Err(match replies.last() {
                 Some(Value::Error(error)) if replies.len() == 1 => Refusal::unavailable(error),
                 Some(Value::Error(error)) => {
@@ -104,7 +107,8 @@ fn unanswered(effect: Effect) -> Refusal {
     Refusal::unavailable(format!("The server did not answer.{}", outcome(effect)))
 }
 
-/// What a request without its replies has done.
+/// Returns the warning to add to an error when the replies are missing and a write may still have
+/// taken effect.
 fn outcome(effect: Effect) -> &'static str {
     match effect {
         Effect::Reads => "",

@@ -1,7 +1,9 @@
-//! The events that this node has seen, and how those of several nodes become one list.
+//! Detects the cluster events shown in the console, and merges the events of several nodes into one
+//! list.
 //!
-//! A node compares its view of the cluster with that of a second ago. Each node has a view of all
-//! nodes, so most events are seen several times, and survive the restart of one node.
+//! Every second, each node compares its view of the cluster with the previous one. Because each
+//! view covers all nodes, most events are observed several times and survive the restart of any one
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +20,12 @@ use super::Console;
 use crate::admin::health::{Health, Trouble};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Equal events of different nodes within this many milliseconds are one event.
+/// Identical events that different nodes report within this many milliseconds are merged.
 const SAME_WITHIN: u64 = 10_000;
-/// Parts of the problems in a summary that have events of their own.
+/// Substrings that identify the problems in a cluster summary that already have dedicated events.
 const KNOWN_PROBLEMS: [&str; 4] = [" missing", "disk full", "backup ", ": stopping"];
 
-// The tones of events, as the page names them.
+// Event severities, under the names that the web page uses.
 const INFO: &str = "info";
 const GOOD: &str = "good";
 const WARN: &str = "warn";
@@ -31,15 +33,15 @@ const BAD: &str = "bad";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Milliseconds since 1970.
+    /// When the event was observed, in milliseconds since the Unix epoch.
     pub time: u64,
     pub tone: String,
-    /// If there are shards, their numbers end this sentence.
+    /// The event's description. The numbers in `shards`, if any, complete the sentence.
     pub text: String,
     pub shards: BTreeSet<u16>,
 }
 
-/// Adds the events of each interval to the history. Never returns.
+/// Periodically detects new events and adds them to the history. Never returns.
 pub async fn record(console: Arc<Console>) {
     let mut watch = None;
     loop {
@@ -64,7 +66,7 @@ pub async fn record(console: Arc<Console>) {
     }
 }
 
-/// The events of one interval.
+/// The events detected in one polling interval.
 struct Found {
     time: u64,
     events: Vec<Event>,
@@ -77,7 +79,7 @@ impl Found {
         self.events.push(Event { time, tone, text, shards: BTreeSet::new() });
     }
 
-    /// Adds an event of a group, whose name completes `text`.
+    /// Adds an event about a shard, whose name or number completes the sentence `text`.
     fn add_shard(&mut self, mode: Mode, tone: &str, text: String, shard: ShardId) {
         if mode == Mode::Replicated {
             if mode.shows(shard) {
@@ -93,12 +95,13 @@ impl Found {
     }
 }
 
-/// The state that the next interval is compared with.
+/// The previously observed state, against which the next poll is compared.
 #[derive(Default)]
 struct Watch {
     trouble: Option<Trouble>,
     view: Option<Arc<ClusterView>>,
-    /// The last known leaders. A view has none during an election.
+    /// The last known leader of each shard. This is tracked separately because a view shows no
+    /// leader during an election.
     leaders: BTreeMap<ShardId, NodeId>,
 }
 
@@ -116,7 +119,7 @@ impl Watch {
             (_, Some(Trouble::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
             (Some(Trouble::Backup(_)), _) => found.add(GOOD, format!("{name}: backup works again")),
             (Some(Trouble::Save(_)), None) => found.add(GOOD, format!("{name}: save works again")),
-            // A failing backup hides whether saves still fail.
+            // A backup failure masks save failures, so it is unknown whether saves have recovered.
             (Some(Trouble::Save(_)), Some(_)) => {}
             (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),
             (None, _) => {}
@@ -128,7 +131,7 @@ impl Watch {
     }
 
     fn note_view(&mut self, new: Arc<ClusterView>, found: &mut Found) {
-        // Until its first summary, a node knows only what it has saved before its restart.
+        // Skip views without a summary, which only reflect what the node saved before it restarted.
         if new.summary == Summary::default() {
             return;
         }
@@ -226,7 +229,8 @@ fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut
     }
 }
 
-/// The other problems of nodes, such as a slow disk or a wrong clock.
+/// Reports node problems without a dedicated event, such as a slow disk or a wrong clock, when they
+/// start and end.
 fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
     let old = problems_of_nodes(old);
     let new = problems_of_nodes(new);
@@ -238,7 +242,8 @@ fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
     }
 }
 
-/// By their text without durations and counts, which change while a problem lasts.
+/// Returns the node problems in `summary`, keyed by their text without durations and counts, which
+/// vary while a problem persists.
 fn problems_of_nodes(summary: &Summary) -> BTreeMap<String, &str> {
     let texts = summary.problems.iter().map(|problem| problem.what.as_str());
     let is_new = |what: &&str| !KNOWN_PROBLEMS.iter().any(|known| what.contains(known));
@@ -257,7 +262,8 @@ struct Merged<'e> {
 }
 
 impl Merged<'_> {
-    /// Whether the event is another report of this one, and no repetition.
+    /// Returns whether `event` is another report of this same occurrence, rather than a new
+    /// occurrence.
     fn includes(&self, node: Option<u64>, event: &Event) -> bool {
         let is_new =
             |shards: &BTreeSet<u16>| !shards.is_empty() && shards.is_disjoint(&event.shards);
@@ -265,7 +271,7 @@ impl Merged<'_> {
     }
 }
 
-/// The newest `most` events of these nodes, the newest first.
+/// Merges the events of several nodes, and returns the newest `most` as JSON, newest first.
 pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: usize) -> Value {
     let mut events: Vec<_> = events.collect();
     events.sort_by_key(|(_, event)| event.time);

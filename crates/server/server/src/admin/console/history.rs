@@ -1,4 +1,5 @@
-//! The measurements of this node in the last hour. They are in memory, and a restart loses them.
+//! Records this node's metrics for the last hour. The history is kept in memory and is lost on
+//! restart.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,16 +18,16 @@ use super::json;
 use super::series::{Point, Series};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between checks whether the server has started.
+/// Polling interval while waiting for the server to start.
 const START_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of intervals for which the busiest keys are kept: one minute.
 const KEY_INTERVALS: usize = 12;
-/// Number of keys that are kept of each interval, and number of keys that are shown.
+/// Number of busiest keys retained for each interval.
 const KEPT_KEYS: usize = 100;
 const SHOWN_KEYS: usize = 20;
 
-/// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
-/// Add new ones at the end.
+/// The names of the values in a data point. Rates are per second, latencies are in microseconds,
+/// and sizes are in bytes. New columns must be added at the end.
 pub const COLUMNS: [&str; 23] = [
     "time",
     "commands",
@@ -56,7 +57,7 @@ pub const COLUMNS: [&str; 23] = [
 #[derive(Default)]
 pub struct History {
     pub series: Series,
-    /// The length of each interval, and its busiest keys.
+    /// The duration and busiest keys of each recent interval.
     keys: VecDeque<(Duration, Vec<BusyKey>)>,
 }
 
@@ -67,7 +68,7 @@ impl History {
         self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
     }
 
-    /// The busiest keys of the last minute, with their estimated uses per second.
+    /// Returns the busiest keys of the last minute, with their estimated accesses per second.
     pub fn busy_keys(&self) -> Value {
         let span: Duration = self.keys.iter().map(|(span, _)| *span).sum();
         let all = self.keys.iter().flat_map(|(_, keys)| keys.iter().cloned());
@@ -79,19 +80,20 @@ impl History {
                 "rate": (key.samples * SAMPLE_INTERVAL) as f64 / span.as_secs_f64(),
             })
         };
-        // A single sample says nothing about a key.
+        // Omit keys that were sampled only once, since that says nothing about their access rate.
         busiest(all, SHOWN_KEYS).iter().filter(|key| key.samples > 1).map(row).collect()
     }
 }
 
-/// Adds a point in each interval. Never returns.
+/// Adds a data point to the history at every interval. Never returns.
 pub async fn record(console: Arc<Console>) {
     let mut last = None;
     loop {
         tokio::time::sleep(if last.is_some() { until_next_point() } else { START_INTERVAL }).await;
         let Some(server) = console.slot.server() else { continue };
         let console = Arc::clone(&console);
-        // The statistics of the store may wait for a lock, and this thread must answer probes.
+        // Collect on a blocking thread, because the store's statistics may wait for a lock and this
+        // thread must keep answering health probes.
         let measure = tokio::task::spawn_blocking(move || {
             let totals = Totals::of(&server.data, &server.stats);
             if let Some(last) = &last {
@@ -104,22 +106,24 @@ pub async fn record(console: Arc<Console>) {
     }
 }
 
-/// All nodes measure at the multiples of the interval, so that the page can add their points.
+/// Returns the time until the next sample. All nodes sample at wall-clock multiples of the
+/// interval, so that the console can sum their data points.
 fn until_next_point() -> Duration {
     let passed = Duration::from_millis(clock::unix_millis() % INTERVAL.as_millis() as u64);
     let left = INTERVAL.saturating_sub(passed);
-    // The rates of a very short interval would be noise.
+    // Skip a very short interval, because its rates would be mostly noise.
     if left < INTERVAL / 5 { left + INTERVAL } else { left }
 }
 
-/// The nearest multiple of the interval, in seconds since 1970.
+/// Returns the current Unix time in seconds, rounded to the nearest multiple of the sampling
+/// interval.
 fn time_of_point() -> f64 {
     (clock::wall().as_secs_f64() / INTERVAL.as_secs_f64()).round() * INTERVAL.as_secs_f64()
 }
 
-/// The counters of the server at one moment.
+/// A snapshot of the server's counters.
 struct Totals {
-    /// By the monotonic clock.
+    /// The monotonic time at which the snapshot was taken.
     time: Duration,
     commands: u64,
     disk_waits: u64,
@@ -145,7 +149,8 @@ impl Totals {
         self.time.saturating_sub(last.time)
     }
 
-    /// In the order of [`COLUMNS`]. Counters fall at `CONFIG RESETSTAT`, which counts as no change.
+    /// Computes the data point for the interval since `last`, in the order of [`COLUMNS`]. A
+    /// counter that decreased because of `CONFIG RESETSTAT` is treated as unchanged.
     fn point(&self, last: &Totals, data: &Data) -> Point {
         let seconds = self.since(last).as_secs_f64();
         let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
@@ -187,7 +192,8 @@ impl Totals {
     }
 }
 
-/// The value below which this share of a histogram lies, interpolated within its bucket.
+/// Returns the `share` quantile of a histogram, interpolated within its bucket, or `None` if the
+/// histogram is empty.
 fn quantile(counts: &[u64; BUCKETS], share: f64) -> Option<f64> {
     let mut rank = counts.iter().sum::<u64>() as f64 * share;
     for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
@@ -209,7 +215,7 @@ mod tests {
     fn quantiles_lie_in_the_bucket_of_their_rank() {
         let mut counts = [0; BUCKETS];
         assert_eq!(quantile(&counts, 0.5), None);
-        // From 512 to 1023, and from 4096 to 8191.
+        // These buckets cover 512 to 1023 and 4096 to 8191.
         (counts[10], counts[13]) = (80, 20);
         assert_eq!(quantile(&counts, 0.5), Some(832.0));
         assert_eq!(quantile(&counts, 0.9), Some(6144.0));

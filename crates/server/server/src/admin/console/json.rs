@@ -1,6 +1,7 @@
-//! The bodies of requests and responses.
+//! JSON request and response bodies for the console API.
 //!
-//! Keys and values are bytes. In JSON, each byte is the character with the same number.
+//! Keys and values are arbitrary bytes, so each byte is represented in JSON by the character with
+//! the same code point.
 
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -18,7 +19,7 @@ impl IntoResponse for Json {
     }
 }
 
-/// Why a request is not served, in words that the page shows.
+/// An HTTP error response, with a message that the console displays to the user.
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
@@ -68,7 +69,7 @@ pub fn to_bytes(value: &Value) -> Result<Vec<u8>, Refusal> {
     bytes.ok_or_else(Refusal::malformed)
 }
 
-/// A reply of RESP2. An error is an object with the field `error`.
+/// Converts a RESP2 reply to JSON. An error reply becomes an object with an `error` field.
 pub fn from_reply(reply: &aryavarth_resp::Value) -> Value {
     match reply {
         aryavarth_resp::Value::Error(error) => json!({ "error": error.to_string() }),

@@ -1,4 +1,4 @@
-//! `/api/session`: logs in and out.
+//! `/api/session`, which logs console users in and out.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use super::sessions::Credentials;
 use super::{Console, connection};
 use crate::server::build::random_id;
 
-/// Maximum length of a request, in bytes.
+/// Maximum size of a login request's body, in bytes.
 const MAX_BODY: usize = 8 << 10;
 
-/// The user of the request, and what the key browser must know of the server.
+/// Returns the current user and the server properties that the key browser needs.
 pub async fn show(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
@@ -46,7 +46,8 @@ pub async fn log_in(
     let password = json::to_bytes(&request["password"])?;
     let server = console.server()?;
     admit_logins(&server.config)?;
-    // A real `AUTH`, so that failures are delayed and appear in `ACL LOG` as those of any client.
+    // Send a real `AUTH` command, so that failed attempts are throttled and appear in `ACL LOG`
+    // like those of any client.
     let auth = cmd("AUTH").arg(&user).arg(&password);
     match connection::exchange(&server, &browser, None, &[auth], Effect::Reads).await?.first() {
         Some(reply) if reply.is_ok() => {}
@@ -55,7 +56,8 @@ pub async fn log_in(
         }
         _ => return Err(Refusal::forbidden("Wrong user or password.")),
     }
-    // The follower of a replicated server passes a login that it refuses on to the leader.
+    // Verify the credentials locally too, because a follower forwards an `AUTH` that it cannot
+    // accept to the leader.
     let login = server.acl.authenticate(&user, &password).map_err(|_| {
         Refusal::forbidden("Only the leader has this user and password. Use the leader's console.")
     })?;

@@ -1,22 +1,24 @@
-//! The console in the browser: its routes, and the state that they share.
+//! The web console's routes and their shared state.
 //!
-//! | path | answers | module |
+//! | path | serves | module |
 //! |---|---|---|
-//! | `/`, `/console/…` | the files of `web/` | `assets` |
-//! | `/api/history`, `/api/history/minute` | the measurements of all nodes | `nodes`, `history`, `series` |
+//! | `/`, `/console/…` | the static files in `web/` | `assets` |
+//! | `/api/history`, `/api/history/minute` | the metrics history of all nodes | `nodes`, `history`, `series` |
 //! | `/api/events` | the events of all nodes | `nodes`, `events` |
-//! | `/api/backups` | the backups, and the times that they can restore | `backups` |
+//! | `/api/backups` | the backups and their restore windows | `backups` |
 //! | `/api/cluster` | `CLUSTER STATUS` | `cluster` |
 //! | `/api/activity` | slow commands, busiest keys, clients | `activity` |
-//! | `/api/session` | the user; `POST` logs in, `DELETE` logs out | `login`, `sessions` |
-//! | `/api/commands` | runs the commands of the key browser | `commands`, `allowed`, `connection` |
-//! | `/api/prompt` | runs a typed command | `prompt` |
+//! | `/api/session` | the current user; `POST` logs in, `DELETE` logs out | `login`, `sessions` |
+//! | `/api/commands` | the key browser's commands | `commands`, `allowed`, `connection` |
+//! | `/api/prompt` | a command typed by the user | `prompt` |
 //!
-//! `browser` refuses requests of other sites. `access` decides which user a request has.
+//! The `browser` module rejects cross-site requests, and `access` determines which user a request
+//! runs as.
 //!
 //! # Invariants
-//! - Keys are read and changed only by commands of a client connection, with that user's permissions.
-//! - A request without a user gets no key, value or argument of a command.
+//! - Keys are read and modified only through commands on a client connection, with that user's
+//!   permissions.
+//! - An anonymous request never receives a key, a value or a command argument.
 
 mod access;
 mod activity;
@@ -53,7 +55,7 @@ use self::sessions::Sessions;
 use super::ServerSlot;
 use crate::server::Server;
 
-/// Maximum number of requests whose commands run at once.
+/// Maximum number of console requests that can run commands concurrently.
 const MAX_RUNNING: usize = 4;
 
 pub struct Console {
@@ -97,12 +99,13 @@ impl Console {
             .with_state(Arc::clone(self))
     }
 
-    /// Records the history. Never returns.
+    /// Continuously records metrics and events into the history. Never returns.
     pub(super) async fn record(self: Arc<Console>) {
         tokio::join!(history::record(Arc::clone(&self)), events::record(self));
     }
 
-    /// The measurements and events from this second since 1970 on, for another node.
+    /// Encodes the metrics and events recorded since the Unix time `since`, in seconds, for sending
+    /// to another node.
     pub(super) fn encode(&self, since: u64) -> String {
         self.history.lock().series.encode(since)
     }

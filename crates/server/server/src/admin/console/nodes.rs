@@ -1,7 +1,7 @@
-//! `/api/history` and `/api/events`: the measurements and events of all nodes.
+//! `/api/history` and `/api/events`, which report the metrics and events of all nodes.
 //!
-//! This node keeps a copy of the series of each other node, and asks only for what is new. It asks
-//! only while a browser does. The copy of an unreachable node stays.
+//! This node caches every other node's time series and fetches only new data, and only while a
+//! browser is polling. The cached series of an unreachable node is retained.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +21,11 @@ use super::json::{Answer, Json, Refusal};
 use super::series::{MAX_EVENTS, Series};
 use super::{Console, events};
 
-/// How long the copies are reused. Browsers need no login, and must not keep the other nodes busy.
+/// How long other nodes' series are cached. These routes need no login, so browsers must not be
+/// able to overload other nodes through them.
 const FRESH: Duration = Duration::from_secs(2);
 const TIMEOUT: Timeout = Timeout::from_secs(3);
-/// The spans of the two paths of the history, in seconds.
+/// The time span covered by `/api/history`, in seconds.
 const HOUR: u64 = 3600;
 const MINUTE: u64 = 60;
 
@@ -33,7 +34,7 @@ pub struct Others(Arc<Mutex<Copies>>);
 
 #[derive(Default)]
 struct Copies {
-    /// By the monotonic clock.
+    /// The monotonic time until which the cached series need no refresh.
     fresh_until: Duration,
     myself: Option<NodeId>,
     nodes: BTreeMap<NodeId, Other>,
@@ -46,7 +47,7 @@ struct Other {
     problem: Option<&'static str>,
 }
 
-/// One node for the page. A single server has no id.
+/// One node's data for rendering a response. `id` is `None` on a standalone server.
 struct Source<'s> {
     id: Option<u64>,
     problem: Option<&'static str>,
@@ -86,12 +87,14 @@ pub async fn show_events(State(console): State<Arc<Console>>) -> Answer {
     answer(&console, all).await
 }
 
-/// `render` gets this node first.
+/// Refreshes the other nodes' series if they are stale, and passes all nodes to `render`, with this
+/// node first.
 async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) -> Answer {
     let cluster = console.server()?.cluster.clone();
     let mut copies = Arc::clone(&console.others.0).lock_owned().await;
     if let Some(cluster) = cluster.filter(|_| clock::monotonic() >= copies.fresh_until) {
-        // A task of its own holds the lock, so a browser that leaves cannot begin a second round.
+        // Refresh in a separate task that owns the lock, so that a browser cannot trigger
+        // overlapping refreshes by disconnecting.
         let runtime = cluster.runtime.clone();
         let refresh = async move {
             copies.refresh(&cluster).await;
@@ -131,7 +134,7 @@ impl Other {
             self.problem = Some("is unreachable");
             return;
         }
-        // The clock of the node may have been ahead.
+        // Cap the start time at the present, because the other node's clock may have been ahead.
         let since = self.series.end().min(clock::wall().as_secs());
         self.problem = match member.measurements(node, since, TIMEOUT).await {
             Ok(Some(encoded)) => self.series.extend(&encoded).err().map(|_| "runs another release"),

@@ -1,11 +1,12 @@
-//! `/api/prompt`: runs one line that a user has typed.
+//! `/api/prompt`, which runs one command line typed by a console user.
 //!
 //! ```text
 //!  { "database": 0, "line": "INCR \"a b\"" }  ─▶  { "reply": { "integer": "1" }, "is_of_node": false }
 //! ```
 //!
-//! The prompt reads and changes keys, and reports on the server. It does not administer the server,
-//! and runs nothing that outlasts a request: each line has a connection of its own.
+//! The prompt can read and modify keys and report on the server, but cannot administer it. Each
+//! line runs on a new connection, so commands whose state must outlive the request are not
+//! supported.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ pub async fn run(
     let login = Some((login, database));
     let command = Command::from_iter(&words);
     let replies = connection::exchange(&server, &browser, login, &[command], effect).await?;
-    // A search asks all shards.
+    // Search commands query all shards, so their results are not limited to this node.
     let is_of_node = spec.is_about_all_keys && !spec.categories.intersects(Categories::SEARCH);
     let is_of_node = is_of_node && server.data.is_sharded();
     Ok(Json(json!({ "reply": replies.first().map(typed), "is_of_node": is_of_node })))
@@ -67,10 +68,11 @@ fn invalid(reason: &str) -> Refusal {
     Refusal::new(StatusCode::BAD_REQUEST, reason)
 }
 
-/// The error says why the prompt does not run the command.
+/// Classifies a command as a read or a write, or returns the reason why the prompt does not allow
+/// it.
 fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
     let name = spec.full_name;
-    // A command with subcommands, but without one, only answers with an error.
+    // A container command without a subcommand is harmless, because it only replies with an error.
     let is_container = registry::find_full(name.as_bytes()).is_some_and(|it| it.has_subcommands());
     if spec.has(Properties::REPORTS) || spec.special == Special::Help || is_container {
         return Ok(Effect::Reads);
@@ -101,7 +103,8 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
     }
 }
 
-/// A reply with its type. An integer is text, as JavaScript would round it.
+/// Converts a reply to JSON that preserves its type. Integers are sent as strings because
+/// JavaScript would round large ones.
 fn typed(reply: &Value) -> serde_json::Value {
     match reply {
         Value::Simple(text) => json!({ "status": text }),

@@ -1,10 +1,11 @@
-//! The measurements and events of one node, and their text between nodes.
+//! One node's time series of metrics and events. It is sent between nodes in this JSON format:
 //!
 //! ```text
 //!  [ [point, …], [[time, tone, text, shards], …] ]
 //! ```
 //!
-//! Columns are only ever added at the end of a point, so nodes of two releases understand each other.
+//! New columns are only ever appended to a point, so nodes that run different releases remain
+//! compatible.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,30 +13,32 @@ use serde_json::{Value, json};
 
 use super::events::Event;
 
-/// One hour.
+/// Maximum number of data points retained, which covers one hour.
 const MAX_POINTS: usize = 720;
 pub const MAX_EVENTS: usize = 500;
 
-/// The values of `history::COLUMNS`. A wait or a hit ratio is `None` if there was no request.
+/// One value for each of `history::COLUMNS`. Latencies and the hit ratio are `None` for an interval
+/// without requests.
 pub type Point = Vec<Option<f64>>;
 
 type EventFields = (u64, String, String, BTreeSet<u16>);
 
 #[derive(Default)]
 pub struct Series {
-    /// The oldest first.
+    /// The data points, oldest first.
     points: VecDeque<Point>,
     pub events: VecDeque<Event>,
 }
 
-/// In seconds since 1970.
+/// Returns a data point's timestamp, in seconds since the Unix epoch.
 fn time(point: &[Option<f64>]) -> u64 {
     point.first().copied().flatten().unwrap_or(0.0) as u64
 }
 
 impl Series {
     pub fn add_point(&mut self, point: Point) {
-        // The clock may have stepped back.
+        // The clock may have jumped backward, so drop any points that are not older than the new
+        // one.
         self.points.truncate(self.points.partition_point(|it| time(it) < time(&point)));
         self.points.push_back(point);
         self.points.drain(..self.points.len().saturating_sub(MAX_POINTS));
@@ -50,7 +53,7 @@ impl Series {
         self.events.drain(..self.events.len().saturating_sub(MAX_EVENTS));
     }
 
-    /// The time of the newest point, or 0.
+    /// Returns the timestamp of the newest point, or 0 if there are none.
     pub fn end(&self) -> u64 {
         self.points.back().map_or(0, |point| time(point))
     }
@@ -59,14 +62,14 @@ impl Series {
         self.points.iter().filter(|point| time(point) >= since).map(|point| json!(point)).collect()
     }
 
-    /// The points and events from this second on.
+    /// Encodes the points and events at or after the Unix time `since`, in seconds, as JSON.
     pub fn encode(&self, since: u64) -> String {
         let events = self.events.iter().filter(|event| event.time / 1000 >= since);
         let events = events.map(|it| json!([it.time, it.tone, it.text, it.shards]));
         json!([self.points_since(since), events.collect::<Value>()]).to_string()
     }
 
-    /// Adds what [`encode`](Series::encode) has written.
+    /// Adds the points and events from JSON produced by [`encode`](Series::encode).
     pub fn extend(&mut self, encoded: &str) -> serde_json::Result<()> {
         let (points, events): (Vec<Point>, Vec<EventFields>) = serde_json::from_str(encoded)?;
         points.into_iter().for_each(|point| self.add_point(point));

@@ -1,19 +1,20 @@
-//! The users who have logged in to the console, by their random tokens.
+//! Console login sessions, identified by random tokens.
 
 use std::time::Duration;
 
 use aryavarth_acl::PasswordDigest;
 use subtle::ConstantTimeEq;
 
-/// A session ends after this time without a request.
+/// How long a session can go without a request before it expires.
 const IDLE: Duration = Duration::from_secs(30 * 60);
-/// A session ends this long after its login.
+/// Maximum lifetime of a session, measured from login.
 const LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
-/// Maximum number of sessions of one user, so that a user cannot displace those of all others.
+/// Maximum number of sessions per user, so that one user cannot evict everyone else's sessions.
 const MAX_OF_USER: usize = 16;
 const MAX_SESSIONS: usize = 1024;
 
-/// Checked again for each request, so that a new password or a removed user ends the session.
+/// A session's credentials. They are verified on every request, so changing the password or
+/// deleting the user invalidates the session.
 #[derive(Clone)]
 pub struct Credentials {
     pub user: Vec<u8>,
@@ -27,12 +28,13 @@ struct Entry {
     used: Duration,
 }
 
-/// In the order of their last use.
+/// The active console sessions, from least to most recently used.
 #[derive(Default)]
 pub struct Sessions(Vec<Entry>);
 
 impl Sessions {
-    /// At a limit, ends the session that was unused for the longest time.
+    /// Starts a session, evicting the least recently used one if the per-user or global limit has
+    /// been reached.
     pub fn begin(&mut self, token: String, credentials: Credentials, now: Duration) {
         let is_own = |entry: &Entry| entry.credentials.user == credentials.user;
         if self.0.iter().filter(|entry| is_own(entry)).count() >= MAX_OF_USER

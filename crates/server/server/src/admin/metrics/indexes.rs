@@ -1,4 +1,4 @@
-//! The state of each search index.
+//! Metrics that report the state of each search index.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::Page;
 use crate::search::status;
 use crate::server::Server;
 
-/// The name of a metric, its help, and its value.
+/// A gauge's name, its help text, and the function that extracts its value.
 type Gauge = (&'static str, &'static str, fn(&Status) -> usize);
 
 const GAUGES: [Gauge; 6] = [
@@ -29,7 +29,8 @@ pub(super) fn of_indexes(page: &mut Page<'_>, server: &Server) -> fmt::Result {
     for (metric, help, value) in GAUGES {
         let mut family = page.describe(metric, help, None, MetricType::Gauge)?;
         for (name, status) in &indexes {
-            // A client chooses the name, and the encoder escapes nothing.
+            // Escape the index name here, because it is chosen by a client and the encoder does no
+            // escaping.
             let name = name.escape_ascii().to_string().replace('\\', "\\\\").replace('"', "\\\"");
             family.encode_family(&[("index", name)])?.encode_gauge(&(value(status) as i64))?;
         }

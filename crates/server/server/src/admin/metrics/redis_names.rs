@@ -1,6 +1,6 @@
-//! Metrics with the names that `redis_exporter` gives them, so that dashboards for Redis work.
+//! Metrics under the names used by `redis_exporter`, so that existing Redis dashboards work.
 //!
-//! Like the exporter, this reads the text of `INFO`. So the two never disagree.
+//! Like the exporter, this module parses the output of `INFO`, so the two always agree.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use super::Page;
 
 const HELP: &str = "As in redis_exporter";
 
-/// Fields of `INFO`, and their metrics.
+/// Maps `INFO` fields to the names of their gauges.
 const GAUGES: &[(&str, &str)] = &[
     ("uptime_in_seconds", "redis_uptime_in_seconds"),
     ("connected_clients", "redis_connected_clients"),
@@ -39,14 +39,14 @@ const GAUGES: &[(&str, &str)] = &[
     ("cluster_enabled", "redis_cluster_enabled"),
 ];
 
-/// Fields of `INFO` that are `ok` or `err`, and their metrics, which are 1 or 0.
+/// Maps `INFO` status fields to gauges that report 1 for `ok` and 0 for `err`.
 const STATUSES: &[(&str, &str)] = &[
     ("rdb_last_bgsave_status", "redis_rdb_last_bgsave_status"),
     ("aof_last_bgrewrite_status", "redis_aof_last_bgrewrite_status"),
     ("aof_last_write_status", "redis_aof_last_write_status"),
 ];
 
-/// Fields of `INFO` that are counters, and their metrics, without `_total`.
+/// Maps `INFO` fields to the names of their counters, without the `_total` suffix.
 const COUNTERS: &[(&str, &str)] = &[
     ("total_connections_received", "redis_connections_received"),
     ("rejected_connections", "redis_rejected_connections"),
@@ -61,7 +61,7 @@ const COUNTERS: &[(&str, &str)] = &[
     ("used_cpu_user", "redis_cpu_user_seconds"),
 ];
 
-/// Parts of the line of a command, their counters, and the factor to the unit of the counter.
+/// Maps the fields of a `cmdstat_` line in `INFO` to counters, each with a unit conversion factor.
 const OF_COMMANDS: &[(&str, &str, f64)] = &[
     ("calls", "redis_commands", 1.0),
     ("usec", "redis_commands_duration_seconds", 1e-6),
@@ -69,17 +69,17 @@ const OF_COMMANDS: &[(&str, &str, f64)] = &[
     ("rejected_calls", "redis_commands_rejected_calls", 1.0),
 ];
 
-/// The same for the line of a database, and its gauges.
+/// Maps the fields of a database line in `INFO` to gauges, each with a unit conversion factor.
 const OF_DATABASES: &[(&str, &str, f64)] = &[
     ("keys", "redis_db_keys", 1.0),
     ("expires", "redis_db_keys_expiring", 1.0),
     ("avg_ttl", "redis_db_avg_ttl_seconds", 1e-3),
 ];
 
-/// Fields that are labels of `redis_instance_info`. Their values need no escaping.
+/// The `INFO` fields exported as labels of `redis_instance_info`. Their values never need escaping.
 const LABELS: [&str; 5] = ["role", "redis_version", "redis_mode", "maxmemory_policy", "tcp_port"];
 
-/// Adds the metrics for a reply to `INFO ALL`.
+/// Writes the `redis_exporter` metrics derived from `info`, the output of `INFO ALL`.
 pub(super) fn of_info(page: &mut Page<'_>, info: &str) -> fmt::Result {
     let fields: Vec<(&str, &str)> = info.lines().filter_map(|line| line.split_once(':')).collect();
     let text = |name: &str| fields.iter().find(|(other, _)| *other == name).map(|it| it.1);
@@ -120,7 +120,7 @@ fn of_databases(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
     let is_database =
         |field: &str| field.strip_prefix("db").is_some_and(|it| it.parse::<u16>().is_ok());
     let mut databases: Vec<_> = fields.iter().filter(|(field, _)| is_database(field)).collect();
-    // `INFO` leaves out empty databases. A dashboard should show 0 keys, and not "no data".
+    // `INFO` omits empty databases, but a dashboard should show 0 keys rather than "no data".
     if databases.iter().all(|(field, _)| *field != "db0") {
         databases.insert(0, &("db0", ""));
     }
@@ -134,7 +134,7 @@ fn of_databases(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
     Ok(())
 }
 
-/// A number in a line such as `keys=3,expires=1`. 0 if it is missing.
+/// Returns the value of `name` in a line such as `keys=3,expires=1`, or 0 if it is missing.
 fn part_of(line: &str, name: &str) -> f64 {
     let value = line.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
     value.and_then(|value| value.parse().ok()).unwrap_or(0.0)

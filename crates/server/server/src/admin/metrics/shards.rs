@@ -221,7 +221,7 @@ fn of_followers(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fm
     Ok(())
 }
 
-/// Number of entries by which a follower is behind its leader.
+/// Returns the number of log entries by which a follower lags behind its leader.
 pub(in crate::admin) fn behind(last: Option<EntryIndex>, matched: Option<EntryIndex>) -> u64 {
     let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
     next(last).saturating_sub(next(matched))

@@ -1,4 +1,4 @@
-//! How long clients wait for their replies.
+//! Metrics for the reply latency that clients observe.
 
 use std::fmt;
 

@@ -13,20 +13,22 @@ use crate::catalog::Catalog;
 use crate::psync::primary::state::Primary;
 use crate::topology_settings;
 
-/// Keeps the other clients of this node from changing the catalog.
+/// A guard that prevents this node's other clients from changing the catalog.
 pub(crate) struct CatalogLock<'s> {
     store: &'s CatalogStore,
     catalog: Arc<Catalog>,
-    /// In a cluster: the setting, which is not newer than `catalog`.
+    /// In a cluster, the catalog's topology setting, read before `catalog` so that it is never
+    /// newer.
     setting: Option<String>,
     _changing: MutexGuard<'s, ()>,
 }
 
 impl CatalogStore {
-    /// Waits for other changes. The caller must not have locked keys yet.
+    /// Locks the catalog, waiting for any change in progress. The caller must not hold any key
+    /// locks yet.
     ///
     /// # Errors
-    /// If the stored catalog cannot be read.
+    /// Fails if the stored catalog cannot be read.
     pub(crate) fn lock(&self, data: &Data) -> Result<CatalogLock<'_>, CommandError> {
         let changing = self.changing.lock();
         let setting = self.cluster.as_deref().and_then(setting);
@@ -35,12 +37,13 @@ impl CatalogStore {
 }
 
 impl CatalogLock<'_> {
-    /// The catalog when the lock was taken.
+    /// Returns the catalog as it was when the lock was acquired.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }
 
-    /// On a single server: `commit` commits a batch that has `stored`, the stored form of `catalog`.
+    /// Commits a catalog change on a standalone server. `commit` must commit a batch that contains
+    /// `stored`, the serialized form of `catalog`.
     pub fn commit_in_batch(
         self,
         catalog: Arc<Catalog>,
@@ -60,10 +63,10 @@ impl CatalogLock<'_> {
         outcome
     }
 
-    /// In a cluster: replaces the catalog by `stored`.
+    /// Commits a catalog change in a cluster, by replacing its topology setting with `stored`.
     ///
     /// # Errors
-    /// If another node has changed it meanwhile, or the meta group has no leader.
+    /// Fails if another node changed the catalog concurrently, or if the meta group has no leader.
     pub fn commit_in_topology(
         self,
         data: &Data,

@@ -1,8 +1,10 @@
-//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING
-//! FINALIZE RECOVER SET-ADDRESS`: commands for operators.
+//! The `CLUSTER` subcommands for operators: `DRAIN`, `UNDRAIN`, `REMOVE`, `REBALANCE`, `TRANSFER`,
+//! `INIT`, `MEET`, `REPLICATION-FACTOR`, `ENABLE-SHARDING`, `FINALIZE`, `RECOVER` and
+//! `SET-ADDRESS`.
 //!
-//! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
-//! meta group, so that it survives failures. `CLUSTER STATUS` shows the resulting moves.
+//! A node can be specified by its ID or its name. A command replies `OK` once its request is in the
+//! meta group's log, where it survives failures. The resulting replica moves can be followed with
+//! `CLUSTER STATUS`.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::run::ServerContext;
 /// Maximum length of the code that confirms a recovery.
 const MAX_CODE_LENGTH: usize = 64;
 
-/// Runs `work` on another thread.
+/// Runs `work` with the cluster node on a background thread, and replies `OK` if it succeeds.
 fn have_done(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
@@ -40,7 +42,7 @@ fn grant(
     have_done(cx, reply, move |node| node.request(request))
 }
 
-/// The node that argument `number` names.
+/// Resolves the argument at index `number` to a node ID.
 fn node(cx: &ServerContext<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, CommandError> {
     let view = cluster(cx)?.views.newest();
     Ok(super::node(
@@ -91,8 +93,9 @@ pub(in crate::command) fn remove(
     grant(cx, request, reply)
 }
 
-/// `CLUSTER SET-ADDRESS id ip:port`: confirms that a node has moved. The node is named only by its id,
-/// because a removed node has no name any more, and may still be needed for a recovery.
+/// `CLUSTER SET-ADDRESS id ip:port`: confirms that a node has moved to a new address. Only numeric
+/// IDs are accepted, because a removed node no longer has a name but may still be needed for a
+/// recovery.
 pub(in crate::command) fn set_address(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -115,7 +118,8 @@ pub(in crate::command) fn rebalance(
     grant(cx, AdminRequest::Rebalance, reply)
 }
 
-/// `CLUSTER RECOVER [CONFIRM code]`: replies with the plan, and with the code that confirms it.
+/// `CLUSTER RECOVER [CONFIRM code]`: replies with the recovery plan and the code needed to confirm
+/// it.
 pub(in crate::command) fn recover(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -183,7 +187,7 @@ pub(in crate::command) fn transfer(
     grant(cx, AdminRequest::Transfer { shard, to }, reply)
 }
 
-/// A shard by its number; the meta group is 0.
+/// Parses a shard number, where 0 denotes the meta group.
 fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     let shards = cluster(cx)?.shards.slots().map();
     let shards = shards.ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?;
@@ -201,7 +205,8 @@ fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandErro
     })
 }
 
-/// `CLUSTER INIT ALONE`, `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`: replies with the number of listed nodes.
+/// `CLUSTER INIT ALONE` or `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`. The second form
+/// replies with the number of nodes in the `join` list.
 pub(in crate::command) fn init(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -272,7 +277,7 @@ pub(in crate::command) fn replication_factor(
 }
 
 fn factor(word: &[u8]) -> Result<ReplicationFactor, CommandError> {
-    // Larger numbers are invalid, too.
+    // Numbers that do not fit in a `u8` become `u8::MAX`, which is also an invalid factor.
     let factor = ReplicationFactor::new(u8::try_from(parse_integer(word)?).unwrap_or(u8::MAX));
     factor.map_err(|_| CommandError::text("ERR the replication factor is 1, 3 or 5"))
 }

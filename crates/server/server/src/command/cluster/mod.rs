@@ -1,4 +1,4 @@
-//! `CLUSTER …`, `READONLY`, `READWRITE`, `ASKING`: the cluster as clients and operators see it.
+//! The cluster commands for clients and operators: `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 //!
 //! ```text
 //!  view ─▶ replies     SLOTS SHARDS NODES INFO MYID …     what this node knows, without waiting
@@ -6,8 +6,8 @@
 //!  words ─▶ requests   DRAIN REMOVE TRANSFER …            a job, which asks other nodes
 //! ```
 //!
-//! A single server answers `KEYSLOT` and `HELP`. Otherwise it replies like Redis without cluster
-//! support.
+//! A standalone server supports only `CLUSTER KEYSLOT` and `CLUSTER HELP`. It answers the rest like
+//! a Redis server with cluster support disabled.
 
 mod admin;
 mod refused;
@@ -330,34 +330,37 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Lists the subcommands of CLUSTER", "5.0.0", "O(1)"),
 ];
 
-/// The text of Redis.
+/// The error that Redis returns when cluster support is disabled.
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
-/// The error of a node that has not joined a cluster yet.
+/// The error returned by a node that has not joined a cluster yet.
 const HOMELESS: CommandError = CommandError::retry(
     "CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET",
 );
-/// The same, if it has a list of all nodes.
+/// The error returned by a node that has a `join` list but is still waiting for its cluster to be
+/// initialized.
 const AWAITS_INIT: CommandError = CommandError::retry(
     "CLUSTERDOWN This node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, \
      run `aryavarth cluster init` once. If a cluster exists, ask one of its members for `cluster status`",
 );
 
-/// The cluster, unless this is a single server.
+/// Returns the cluster state, or an error on a standalone server.
 fn cluster<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
     cx.server().cluster.as_deref().ok_or(DISABLED)
 }
 
-/// The cluster, unless this is a single or a replicated server: their clients know no slots.
+/// Returns the cluster state, or an error on a standalone or replicated server, whose clients do
+/// not use slots.
 fn sharded<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
     if cx.server().data.is_sharded() { cluster(cx) } else { Err(DISABLED) }
 }
 
-/// This node, once it has started.
+/// Returns this cluster node, or a `LOADING` error if it has not started yet.
 fn running_node(cluster: Option<&Clustered>) -> Result<&Arc<ClusterNode>, CommandError> {
     cluster.and_then(|cluster| cluster.node.get()).ok_or(LOADING)
 }
 
-/// Why this node knows no cluster: it is starting, or belongs to none.
+/// Returns the error that explains why this node has no cluster view: it is either starting or has
+/// not joined a cluster.
 pub(crate) fn without_cluster(cluster: Option<&Clustered>) -> CommandError {
     match cluster {
         Some(cluster) if cluster.is_starting() => LOADING,
@@ -366,7 +369,7 @@ pub(crate) fn without_cluster(cluster: Option<&Clustered>) -> CommandError {
     }
 }
 
-/// Writes a reply from the newest view of the cluster.
+/// Calls `write` with the latest view of the cluster to produce a reply.
 fn answer(
     cx: &ServerContext<'_, '_>,
     write: impl FnOnce(&RedisView<'_>) -> CommandResult,
@@ -375,7 +378,8 @@ fn answer(
     write(&view.for_clients().ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?)
 }
 
-/// The node that a word names: by its name of 40 digits, as in Redis, or by its id.
+/// Resolves an argument to a node, accepting either its 40-digit Redis-style name or its numeric
+/// ID.
 fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
     let unknown = || CommandError::new(format!("ERR Unknown node {}", clipped(word)));
     let text = std::str::from_utf8(word).map_err(|_| unknown())?.to_ascii_lowercase();
@@ -421,13 +425,14 @@ fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// A node without a cluster replies like a Redis node without slots.
+/// Returns the text of `CLUSTER INFO`. A node without a cluster replies like a Redis node that has
+/// no slots.
 fn info_text(view: &ClusterView) -> String {
     view.for_clients().map_or_else(replies::info_of_none, |view| view.info_text())
 }
 
-/// `CLUSTER MYID`, and `CLUSTER MYSHARDID`. In Redis, a master shares the latter with its replicas.
-/// Here no node is a replica of another in all shards.
+/// `CLUSTER MYID` and `CLUSTER MYSHARDID`. In Redis, a master shares its shard ID with its
+/// replicas. Here both return the node's name, because no node follows another for all its shards.
 fn my_id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         reply.bulk(NodeName::of(view.topology.cluster(), view.myself).to_string().as_bytes());
@@ -455,7 +460,8 @@ pub(crate) fn link_count(cluster: &Clustered) -> usize {
     view.for_clients().map_or(0, |view| replies::linked_nodes(&view).len())
 }
 
-/// `CLUSTER COUNT-FAILURE-REPORTS node-id`: one opinion counts, that of the meta group's leader.
+/// `CLUSTER COUNT-FAILURE-REPORTS node-id`: replies 0 or 1, because only the meta group's leader
+/// decides whether a node has failed.
 fn count_failure_reports(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -468,7 +474,8 @@ fn count_failure_reports(
     })
 }
 
-/// `CLUSTER REPLICAS node-id`, `CLUSTER SLAVES node-id`: none, as clients see every node as a master.
+/// `CLUSTER REPLICAS node-id` and `CLUSTER SLAVES node-id`. The list is always empty because
+/// clients see every node as a master.
 fn replicas(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -514,7 +521,8 @@ fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// `ASKING`: only hints at a cluster client, as every slot belongs to a single node.
+/// `ASKING`: only hints that the client is cluster-aware, because a slot is never split between two
+/// nodes.
 fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.session.client().flags().note_cluster_command();
     sharded(cx)?;
@@ -522,8 +530,8 @@ fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// `CLUSTER REPAIR key`: writes the value to the log again. A replica with a corrupt record gets a
-/// new one, or removes the key if it is gone. The leader's value counts, without a vote.
+/// `CLUSTER REPAIR key`: rewrites the leader's value to the log, without comparing replicas. A
+/// replica with a corrupt record receives an intact one, or removes the key if it no longer exists.
 fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     reply.integer(i64::from(cx.data().key(&args[2]).rewrite()?));

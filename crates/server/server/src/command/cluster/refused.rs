@@ -1,6 +1,6 @@
-//! The reasons why some subcommands of Redis are missing.
+//! Explains why some of Redis's `CLUSTER` subcommands are not supported.
 
-/// Missing subcommands, and what replaces them.
+/// The unsupported `CLUSTER` subcommands, with advice on what to use instead.
 const REFUSED: &[(&str, &str)] = &[
     (
         "addslots addslotsrange delslots delslotsrange setslot flushslots",
@@ -19,7 +19,8 @@ const REFUSED: &[(&str, &str)] = &[
     ("slot-stats", "keys are not counted by slot: see CLUSTER COUNTKEYSINSLOT"),
 ];
 
-/// The reason why this server lacks a subcommand of Redis. `None` if Redis lacks it, too.
+/// Returns why a Redis `CLUSTER` subcommand is not supported, or `None` if Redis does not have it
+/// either.
 pub(crate) fn refusal(subcommand: &[u8]) -> Option<&'static str> {
     let has =
         |names: &str| names.split(' ').any(|name| name.as_bytes().eq_ignore_ascii_case(subcommand));

@@ -1,4 +1,4 @@
-//! The replies that clients of Redis Cluster parse, from what is known of the cluster.
+//! Renders this node's view of the cluster in the reply formats that Redis Cluster clients expect.
 //!
 //! ```text
 //!  SLOTS   [first slot, last slot, [host, port, name, {}]]
@@ -12,7 +12,7 @@ use aryavarth_topology::{
     Endpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardEntry,
 };
 
-/// `CLUSTER SLOTS`
+/// Writes the reply to `CLUSTER SLOTS`.
 pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     let entries = view.slots();
     reply.array(entries.len());
@@ -24,12 +24,13 @@ pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {
         reply.bulk(entry.master.host.as_bytes());
         reply.integer(i64::from(entry.master.port));
         reply.bulk(entry.master.name.to_string().as_bytes());
-        // There are no other endpoints.
+        // The metadata map is empty because nodes have no alternative endpoints.
         reply.map(0);
     }
 }
 
-/// `CLUSTER SHARDS`. A node knows only its own offset.
+/// Writes the reply to `CLUSTER SHARDS`. A node only knows its own replication offset, so it
+/// reports 0 for all others.
 pub(super) fn shards(view: &RedisView<'_>, own_offset: u64, reply: &mut Reply<'_>) {
     let entries = view.shards();
     reply.array(entries.len());
@@ -59,7 +60,8 @@ fn master(entry: &ShardEntry<'_>, offset: u64, reply: &mut Reply<'_>) {
     reply.field("health").bulk(if entry.is_reachable { b"online" } else { b"fail" });
 }
 
-/// `CLUSTER LINKS`: one to each node that answers. Their buffers are not counted.
+/// Writes the reply to `CLUSTER LINKS`, with one link per reachable node. Buffer sizes are not
+/// tracked and are reported as 0.
 pub(super) fn links(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     let linked = linked_nodes(view);
     reply.array(linked.len());
@@ -86,13 +88,13 @@ pub(super) fn linked_nodes(view: &RedisView<'_>) -> Vec<NodeId> {
         .collect()
 }
 
-/// Whether a node is reachable, as far as is known.
+/// Returns whether a node is believed to be reachable.
 pub(super) fn answers(view: &RedisView<'_>, node: NodeId) -> bool {
     node == view.myself
         || view.nodes.get(&node).is_none_or(|sight| *sight == Reachability::Reachable)
 }
 
-/// `CLUSTER INFO` of a node that belongs to no cluster.
+/// Returns the `CLUSTER INFO` text for a node that has not joined a cluster.
 pub(super) fn info_of_none() -> String {
     let zeros = [
         "slots_assigned",

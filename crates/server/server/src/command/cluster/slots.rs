@@ -1,5 +1,5 @@
-//! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: the keys of a slot that this node has, led or
-//! not.
+//! `CLUSTER COUNTKEYSINSLOT` and `CLUSTER GETKEYSINSLOT`, which report the keys that this node
+//! stores for a slot, whether or not it leads the slot's shard.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys;
@@ -49,7 +49,7 @@ fn slot(number: i64) -> Option<Slot> {
     u16::try_from(number).ok().and_then(Slot::new)
 }
 
-/// Whether this node has a replica of a slot's shard.
+/// Returns whether this node holds a replica of the shard that owns `slot`.
 fn is_here(cluster: &Clustered, slot: Slot) -> bool {
     let shard = cluster.shards.slots().shard_of(slot);
     shard.is_some_and(|shard| cluster.shards.of(shard).group().is_some())

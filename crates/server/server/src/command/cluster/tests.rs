@@ -1,4 +1,4 @@
-//! The replies of a fixed cluster, and what words mean to `CLUSTER`.
+//! Tests for the replies and argument parsing of `CLUSTER`, using a fixed cluster view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ fn new_node(id: u64, host: &str) -> NewNode {
     }
 }
 
-/// Three nodes and one shard, which is on node 1 alone. Node 2 is known by a name, and node 3 does
-/// not answer.
+/// Returns a view with three nodes and one shard, which is stored only on node 1. Node 2 has a host
+/// name instead of an IP address, and node 3 is unreachable.
 fn fixed() -> ClusterView {
     let shards = ShardCount::new(1).unwrap();
     let first = new_node(1, "10.0.0.1");

@@ -256,13 +256,14 @@ fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// The classes of clients.
+/// The client types accepted by the `TYPE` filter of `CLIENT LIST` and `CLIENT KILL`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Normal,
     Subscriber,
     Replica,
-    /// The connection on which the server applies the stream of its source, or loads files.
+    /// The internal connection through which the server applies a replication stream or loads
+    /// files.
     Master,
 }
 
@@ -287,14 +288,15 @@ impl Kind {
     }
 }
 
-/// The clients that are not being disconnected, by number.
+/// Returns the clients that are not being disconnected, ordered by ID.
 fn present(cx: &ServerContext<'_, '_>) -> Vec<Arc<Client>> {
     let mut clients = cx.server().clients.all();
     clients.retain(|client| !client.flags().killed.load(Ordering::Relaxed));
     clients
 }
 
-/// Number of clients that the worker lists itself. Of more, a job does.
+/// Maximum number of clients that `CLIENT LIST` formats on the worker thread. Longer lists are
+/// formatted by a background job.
 const LISTED_AT_ONCE: usize = 100;
 
 fn client_lines(clients: &[Arc<Client>]) -> String {
@@ -329,10 +331,11 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     })
 }
 
-/// Maximum length of the names of a client and of its library, which are copied into logs.
+/// Maximum length in bytes of client and library names, which is limited because they are copied
+/// into logs.
 const MAX_NAME_LENGTH: usize = 1024;
 
-/// A name that a client may give itself.
+/// Validates a connection name chosen by a client, and returns it as a string.
 pub(crate) fn checked_name(name: &[u8]) -> Result<&str, CommandError> {
     check_length(name)?;
     printable(name).ok_or(CommandError::text(
@@ -396,7 +399,8 @@ fn set_info(
     Ok(())
 }
 
-/// `CLIENT CAPA capability …`: they only permit a server to do more, such as to reply `-REDIRECT`.
+/// `CLIENT CAPA capability …`. Capabilities are ignored, which is safe because they only permit
+/// optional server behavior such as `-REDIRECT` replies.
 fn capabilities(
     _: &mut ServerContext<'_, '_>,
     _: Args<'_>,
@@ -406,7 +410,7 @@ fn capabilities(
     Ok(())
 }
 
-/// Whether the third word is `ON`; it may be `OFF`.
+/// Parses the `ON` or `OFF` argument of a `CLIENT` subcommand.
 fn is_on(args: Args<'_>) -> Result<bool, CommandError> {
     one_of(args, 2, &[("ON", true), ("OFF", false)])
 }
@@ -425,7 +429,7 @@ fn no_evict(
     Ok(())
 }
 
-/// `CLIENT NO-TOUCH ON|OFF`: whether the client's commands count as uses of keys.
+/// `CLIENT NO-TOUCH ON|OFF`: controls whether the client's commands mark keys as recently used.
 fn no_touch(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -447,14 +451,16 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     };
     let span = BlockTimeout::millis(&args[2])?.span().unwrap_or_default();
     cx.server().clients.pause().begin(which, span);
-    // After the reply, no other write may appear.
+    // No other write may become visible after the reply, so the reply must wait for all writes in
+    // progress.
     if cx.mode == Mode::Transaction {
         cx.data().each_uncommitted(|_| ());
         reply.ok();
         return Ok(());
     }
     let written = cx.data().propose_gathered();
-    // Only after all queues were locked: a command that holds one may be about to start a job.
+    // Collect the writing jobs only after every queue has been locked once, because a command that
+    // holds a queue may be about to start a job.
     let writers = cx.server().jobs.writers();
     if written.is_empty() && writers.have_ended() {
         reply.ok();

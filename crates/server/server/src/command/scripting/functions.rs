@@ -1,7 +1,8 @@
-//! Functions in Lua, which the server stores: `FCALL FCALL_RO FUNCTION`.
+//! Commands for stored Lua functions: `FCALL`, `FCALL_RO` and `FUNCTION`.
 //!
-//! All nodes of a sharded cluster share the libraries, but its clients send each change to every
-//! master. So a change that is already made succeeds there.
+//! All nodes of a sharded cluster share the same libraries, but cluster clients send each change to
+//! every master. In a sharded cluster, repeating a change that has already been made therefore
+//! succeeds.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ use crate::scripting::running::Kind;
 use crate::search::permission::Permissions;
 use crate::server::Server;
 
-/// The flags of commands that change libraries. They wait for the log, which a transaction cannot.
+/// Flags of the commands that modify libraries. They are not allowed in a transaction because they
+/// have to wait for the log.
 const CHANGE: &str = "write noscript no_multi";
 const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
@@ -215,7 +217,8 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     change(cx, reply, add, Some(name))
 }
 
-/// Each library may run for half a second, and a shutdown must not wait for many of them.
+/// Fails if the server is shutting down. Loading a library can take half a second, and shutdown
+/// must not wait for many of them.
 fn check_not_closing(data: &Data) -> CommandResult {
     match data.shutdown().is_closing() {
         true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
@@ -223,7 +226,8 @@ fn check_not_closing(data: &Data) -> CommandResult {
     }
 }
 
-/// A client may have sent the same library to another master first.
+/// Returns the conflict policy for `entry`. In a sharded cluster, an identical library is not a
+/// conflict, because the client may have sent it to another master first.
 fn policy(data: &Data, libraries: &Libraries, entry: &Entry, wanted: IfExists) -> IfExists {
     let Entry::Library(code) = entry else { return wanted };
     let is_repeated = data.is_sharded() && libraries.iter().any(|it| it.library.code() == code);
@@ -325,7 +329,8 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         ));
     }
     let payload = args[2].to_vec();
-    // Backups and the stream for replicas bring the whole catalog. A client means only functions.
+    // Backups and replication streams restore the entire catalog, whereas a client's payload only
+    // covers functions.
     let origin = Origin::of(cx.session.sender());
     let is_whole = cx.session.sender().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };

@@ -1,4 +1,4 @@
-//! `FT.CONFIG`: the old names of the settings of searches.
+//! `FT.CONFIG`, which exposes the search settings under their legacy names.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
@@ -22,7 +22,8 @@ fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     if args.is(1, "SET") && args.len() == 4 {
         let setting = search_setting(&args[2])
             .ok_or(CommandError::text("Invalid option: FT.CONFIG GET * lists the options"))?;
-        // Clients send it to one node, but their searches to any.
+        // Apply the setting cluster-wide, because clients configure one node but may send searches
+        // to any.
         if cx.server().data.is_sharded() {
             let values =
                 cx.server().config.current().to_shared(&[(setting.as_bytes(), &args[3])])?;

@@ -1,5 +1,5 @@
-//! Creates, changes and drops indexes. The commands whose names have `_` are those that a Redis sends to
-//! its replicas.
+//! Commands that create, alter and drop search indexes. The internal `FT._*` commands include the
+//! idempotent variants that Redis sends to its replicas.
 
 use std::sync::Arc;
 
@@ -103,13 +103,13 @@ const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command
     Command::new(name, run).arity(arity).flags("write noscript")
 }
 
-/// Whether the command is one for a replica, which may get it twice.
+/// Returns whether the command is an idempotent variant for replicas, which may receive it twice.
 fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
     cx.spec.has(Properties::IDEMPOTENT)
 }
 
-/// Changes the definitions on another thread, and replies `OK` once that is durable.
-/// A transaction changes its own copy, which commits with it.
+/// Changes the index definitions on a background thread, and replies `OK` once the change is
+/// durable. A transaction instead modifies a private copy of the catalog, which commits with it.
 fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
@@ -124,7 +124,7 @@ fn change(
     }
     let own =
         cx.turn.unit.catalog().ok_or(CommandError::text("ERR an index cannot be changed here"))?;
-    // A command that fails changes nothing.
+    // Work on a copy, so that a failed command leaves the transaction's catalog unchanged.
     let mut changed = Catalog::clone(own);
     change(&mut changed)?;
     *own = Arc::new(changed);
@@ -134,7 +134,7 @@ fn change(
 
 /// Parses the arguments of `FT.CREATE`.
 fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
-    // Before they are copied.
+    // Check the size limit before copying the arguments.
     Definition::check_length(args).map_err(command_error)?;
     Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)
 }
@@ -143,9 +143,11 @@ fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
 fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = parse(args)?;
     check_access(cx, &definition)?;
-    // A change would replace stored functions that are invalid.
+    // Fail if the stored catalog is invalid, because changing it would otherwise discard the stored
+    // functions.
     cx.catalog()?;
-    // Only a source may replace an index: a client may lack permission for the old one.
+    // Only a trusted source may replace an index, because a client might lack permission for the
+    // existing one.
     let may_replace = cx.session.sender().is_trusted();
     let is_repeatable = is_repeatable(cx);
     let kept = cx.server().search.find(&definition);
@@ -233,7 +235,7 @@ fn remove_index(
         catalog.indexes.remove(&name);
         Ok(())
     };
-    // A Redis sends its replicas the removal of each key.
+    // A replica does not delete the keys itself, because Redis replicates each deletion separately.
     if !removes_keys || is_repeatable(cx) && cx.session.sender().is_trusted() {
         return change(cx, reply, forget);
     }
@@ -249,7 +251,7 @@ fn remove_index(
         keys.iter().for_each(|key| cx.data().remove(key));
         return Ok(());
     }
-    // The keys first, so that the command can be repeated after a failure.
+    // Delete the keys before the index, so that the command can be retried after a failure.
     cx.offload_ok(reply, move |server| {
         let keys = search.names(server, &search.begin(server)?)?;
         let running = search.begin(server)?.without_limits();
@@ -267,7 +269,7 @@ fn remove_index(
     })
 }
 
-/// `FT.DEL index key [DD]`. As in Redis, it deletes the key also without `DD`.
+/// `FT.DEL index key [DD]`. As in Redis, the key is deleted even without `DD`.
 fn delete_key(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -347,7 +349,7 @@ fn remove_alias(
     })
 }
 
-/// Removes an alias. Returns whether an index had it.
+/// Removes an alias and returns whether it existed.
 fn take_alias(catalog: &mut Catalog, alias: &[u8]) -> bool {
     let owner = catalog.indexes.values_mut().find(|it| it.aliases.contains(alias));
     owner.is_some_and(|definition| Arc::make_mut(definition).aliases.remove(alias))
@@ -358,7 +360,8 @@ fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     let catalog = cx.catalog()?;
     let permissions = Permissions::of(cx);
     cx.offload(reply, move |_, reply| {
-        // A part of the definitions would look like all.
+        // Require access to every index, because a partial dump would be mistaken for a complete
+        // one.
         catalog.indexes.values().try_for_each(|index| permissions.check_read(index))?;
         reply.array(catalog.indexes.len());
         for index in catalog.indexes.values() {
@@ -375,7 +378,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let entry = index_of_arguments(args.from(2))?;
     let permissions = Permissions::of(cx);
     cx.offload_ok(reply, move |server| {
-        // A change would replace a stored catalog that is invalid.
+        // Fail if the stored catalog is invalid, because changing it would otherwise overwrite it.
         server.catalog.current(&server.data)?;
         server.catalog.change(&server.data, &server.primary, |catalog| {
             permissions.guard_entries(catalog, |it| {

@@ -1,4 +1,5 @@
-//! The commands of search indexes: `FT.*`. The crate `search` parses and answers them.
+//! The `FT.*` commands for search indexes. Parsing and query evaluation are delegated to the search
+//! crate.
 
 pub(super) mod config;
 pub(super) mod definitions;
@@ -12,12 +13,14 @@ use aryavarth_keyspace::error::{CommandError, clipped};
 use crate::run::ServerContext;
 use crate::search::permission::check_access;
 
-/// Clients recognize a missing index by the text, which differs from command to command.
+/// Selects the error for a missing index. The wording differs between commands, and clients rely on
+/// the exact text.
 #[derive(Clone, Copy)]
 enum IfMissing {
-    /// `NAME: no such index`
+    /// Replies with `NAME: no such index`.
     NoSuchIndex,
-    /// Clients of Redis look for `Unknown index name` in it, and those of Valkey for `not found`.
+    /// Replies with a message that contains both `Unknown index name`, which Redis clients look
+    /// for, and `not found`, which Valkey clients look for.
     NotFound,
     Text(&'static str),
 }
@@ -37,7 +40,7 @@ impl IfMissing {
     }
 }
 
-/// The index with a name or an alias, if the user may read its keys.
+/// Looks up an index by name or alias, and checks that the user may read its keys.
 fn find(
     cx: &mut ServerContext<'_, '_>,
     name: &[u8],

@@ -1,4 +1,5 @@
-//! Reads indexes. Each command runs on another thread; in a sharded cluster, it asks all shards.
+//! Commands that query search indexes. Each runs on a background thread and, in a sharded cluster,
+//! queries all shards.
 
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     reading("ft.mget", get, -3)
         .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`HGETALL`"),
-    // Without the category, it gets another thread than the search that waits for it.
+    // `FT._PART` omits the `search` category so that it does not compete for a thread with the
+    // search that is waiting for it.
     Command::new("ft._part", part)
         .property(Properties::SENT_BY_NODES)
         .arity(-5)
@@ -138,7 +140,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     ask(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
         let Definition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
-            // An operator needs the description most when an index of this node or another lacks memory.
+            // Still describe an index that is out of memory on any node, because that is when an
+            // operator most needs the information.
             Err(CommandError::SearchMemory(reason)) => {
                 Info::of_empty(name, schema, &reason, reply.protocol()).write(reply);
                 Ok(())
@@ -204,7 +207,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     })
 }
 
-/// `FT._PART definition count word … shard …`
+/// `FT._PART definition count argument … shard …`: runs another node's search on the listed shards.
 fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.session.sender() != Sender::Node {
         return Err(CommandError::text("ERR only the nodes of a cluster send FT._PART"));
@@ -221,7 +224,8 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let definition = &search.definition;
         answer_for(&server.data, shards, |part, queues| {
             if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
-                // The settings of the node that asks are among the words.
+                // Local defaults do not apply, because the requesting node passes its own settings
+                // in the arguments.
                 let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
                 let found = running
                     .of_shards(queues)

@@ -1,11 +1,11 @@
-//! `ACL`: users and what they may do.
+//! `ACL`, which manages users and their permissions.
 //!
 //! ```text
 //!  SETUSER ─▶ another User in its place ─▶ connections see it with their next request
 //!  DELUSER, LOAD ─▶ users that are gone ─▶ their connections are closed
 //! ```
 //!
-//! On a replicated server, they change the cluster-wide users.
+//! On a replicated server, these commands modify the cluster-wide users.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, Special, arg};
@@ -198,7 +198,7 @@ fn pairs_of(selector: &SelectorDescription) -> usize {
     3 + usize::from(selector.databases.is_some())
 }
 
-/// Writes the pairs of a map.
+/// Writes a selector's fields into a reply map that the caller has started.
 fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
     reply.field("commands").bulk(&selector.commands);
     reply.field("keys").bulk(&selector.keys);
@@ -334,14 +334,16 @@ const NOT_SAVED: CommandError = CommandError::text(
      information",
 );
 
-/// Whether `ACL SETUSER` has given `default` other passwords than `requirepass`.
+/// Returns whether `ACL SETUSER` has changed the passwords of `default` so that they no longer
+/// match `requirepass`.
 pub(crate) fn has_outgrown_settings(server: &Server) -> bool {
     let config = server.config.current();
     let old = config.requirepass.reveal();
     old.is_some_and(|old| !server.acl.is_default_password(server.saved_users(), old.as_bytes()))
 }
 
-/// The error for saving users whose passwords would be lost at the next start.
+/// The error for saving users when `requirepass` would override the saved password at the next
+/// startup.
 pub(crate) const OUTGROWN: CommandError = CommandError::text(
     "ERR `requirepass` would be the password of `default` again at the next start: change it where it is set, and \
      here with CONFIG SET",

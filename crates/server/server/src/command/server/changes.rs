@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
         arg::integer("shard").token("SHARD").optional(),
     ])];
 
-/// Number of changes in a reply without `COUNT`.
+/// Maximum number of changes per reply if `COUNT` is not given.
 const COUNT: usize = 1000;
 
 const OFF: CommandError = CommandError::text(
@@ -98,10 +98,11 @@ fn positive<N: TryFrom<i64>>(word: &[u8]) -> Result<N, CommandError> {
 
 const NO_SHARD: CommandError = CommandError::text("ERR no such shard");
 
-/// Redirects the client if another node leads the shard.
+/// Checks that `shard` exists, and returns a `MOVED` error if another node leads it.
 fn led(cluster: &Clustered, shard: ShardId) -> Result<ShardId, CommandError> {
     let map = cluster.shards.slots().map().filter(|map| shard.0 <= map.most().get());
-    // Other nodes may have learned of a split first.
+    // An unknown shard is a retryable error, because other nodes may have learned of a split before
+    // this one.
     let unknown = CommandError::retry("TRYAGAIN This node knows of no such shard yet");
     let slots = map.ok_or(NO_SHARD)?.slots_of(shard).ok_or(unknown)?;
     let view = cluster.views.newest();

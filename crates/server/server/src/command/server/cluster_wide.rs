@@ -1,5 +1,6 @@
-//! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
-//! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
+//! Commands that change settings and users on all nodes: `CONFIG CLUSTER-SET`,
+//! `CONFIG CLUSTER-UNSET`, `ACL CLUSTER-SETUSER`, `ACL CLUSTER-DELUSER` and
+//! `ACL CLUSTER-UNSETUSER`. They reply once all reachable nodes have applied the change.
 
 use aryavarth_acl::spec::{CommandId, Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -139,8 +140,8 @@ fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
     args.iter().skip(2).map(users::text).collect()
 }
 
-/// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
-/// such as `+@all -acl|setuser`, would allow more than they say.
+/// Requires permission for the equivalent node-local command as well. Otherwise, rules written for
+/// Redis, such as `+@all -acl|setuser`, would allow more than intended.
 fn require(cx: &ServerContext<'_, '_>, local: CommandId) -> CommandResult {
     let command = registry::get(local);
     let name = command.full_name;

@@ -83,7 +83,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
     for word in args.iter().skip(2) {
-        // A pattern is parsed once, not once for each name.
+        // Compile the pattern once rather than for every setting name.
         let pattern = glob::Pattern::of_client(&word.to_ascii_lowercase())?;
         let asked = if word.iter().any(|byte| b"*?[".contains(byte)) { b"*" } else { word };
         let named = cx.server().config.get(&[asked], |_, name| pattern.matches(name));
@@ -99,8 +99,8 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// Whether the replicated server has replaced this node's `requirepass`. The node has only a digest of
-/// the new one.
+/// Returns whether a cluster-wide password has superseded this node's `requirepass`. The node only
+/// knows the new password's digest.
 fn is_password_outdated(server: &Server) -> bool {
     server.replicated.is_some()
         && server.acl.is_default_shared()
@@ -137,7 +137,8 @@ pub(crate) fn set(
     rewrite_if_expected(server, &config, &pairs);
     let is_renamed = server.config.current().dbfilename.as_str() != config.dbfilename.as_str();
     if is_renamed && server.checkpoints.writes_files() && cx.mode != Mode::Transaction {
-        // The next start must find the store under the new name.
+        // Record the new `dbfilename` now, so that the next startup finds the store under that
+        // name.
         return cx.offload_ok(reply, |server| {
             schedule::refresh_list(server);
             Ok(())
@@ -147,14 +148,16 @@ pub(crate) fn set(
     Ok(())
 }
 
-/// A `CONFIG SET` that turns persistence on. The settings change once the data is durable.
+/// Handles a `CONFIG SET` that enables persistence. The settings only change once the data is
+/// durable.
 fn set_persistence(
     cx: &mut ServerContext<'_, '_>,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if cx.mode == Mode::Transaction {
-        // The copy may take long, and would block all other writers.
+        // Copying the data to disk can take a long time, and inside a transaction it would block
+        // all other writers.
         return Err(CommandError::text("ERR persistence cannot be turned on inside a transaction"));
     }
     cx.offload_ok(reply, move |server| {
@@ -171,8 +174,9 @@ fn set_persistence(
     })
 }
 
-/// Begins a rewrite if an operator of Redis now expects append-only files with all data. A backup of them
-/// begins by setting `auto-aof-rewrite-percentage` to 0.
+/// Starts an append-only file rewrite if a Redis operator would now expect those files to be
+/// complete. That is the case after enabling `appendonly`, or after setting
+/// `auto-aof-rewrite-percentage` to 0, which is the first step in backing them up.
 fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
     let is_on = |config: &Config| config.given_appendonly() == Some(Switch::Yes);
     let begins_backup = |(name, value): &(&[u8], &[u8])| {
@@ -200,7 +204,8 @@ const NO_TEXT: CommandError = CommandError::text(
     "ERR the rules of a user have bytes that are no text, which the file cannot hold: keep users in an `aclfile`",
 );
 
-/// The users for the settings file; `Keep` if they have their own file.
+/// Returns the users that `CONFIG REWRITE` should write, or `Keep` if they are stored in an ACL
+/// file or need no `user` lines.
 fn users(server: &Server) -> Result<Users, CommandError> {
     let config = server.config.current();
     let plain = config.user.is_empty() && server.acl.generation() == server.instance.users_at_start;
@@ -211,7 +216,7 @@ fn users(server: &Server) -> Result<Users, CommandError> {
         if server.config.file_cannot_say_password() && !is_password_outdated(server) {
             return Err(acl::OUTGROWN);
         }
-        // The `user` lines contain the current passwords.
+        // Clear the stale `requirepass`, since the `user` lines contain the current passwords.
         server.config.set(&[(b"requirepass", b"")], |_| Ok(()))?;
     }
     let lines = server.acl.saved_lines(server.saved_users()).into_iter().map(|line| {

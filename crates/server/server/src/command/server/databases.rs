@@ -1,4 +1,4 @@
-//! `SWAPDB`.
+//! `SWAPDB`, which exchanges the contents of two databases.
 
 use aryavarth_acl::spec::{RunsOn, Special, arg};
 use aryavarth_commands::database::OUT_OF_RANGE;
@@ -22,7 +22,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
     )
     .arguments(&[arg::integer("index1"), arg::integer("index2")])];
 
-/// `SWAPDB index1 index2`. A sharded cluster refuses it: each node would exchange them at another moment.
+/// `SWAPDB index1 index2`. A sharded cluster rejects this command because its nodes could not
+/// perform the swap atomically.
 fn swap(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     if server.data.is_sharded() {

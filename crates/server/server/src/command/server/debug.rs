@@ -1,4 +1,5 @@
-//! `DEBUG`: what tests of clients need. It reveals nothing that other commands do not.
+//! The subset of `DEBUG` that client test suites rely on. It reveals nothing that other commands do
+//! not.
 
 mod populate;
 
@@ -15,7 +16,7 @@ use super::lifecycle;
 use crate::command::Command;
 use crate::run::ServerContext;
 
-/// Maximum length of the text of `DEBUG LOG` in the log, in bytes.
+/// Maximum number of bytes of text that `DEBUG LOG` writes to the log.
 const MAX_LOGGED: usize = 1024;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
@@ -28,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
         "See each subcommand",
     )];
 
-/// Subcommands of Redis that crash it, or show and change its internals.
+/// The unsupported `DEBUG` subcommands, which crash Redis or inspect and modify its internals.
 const INTERNAL: &str = "\
     aof-flush-sleep assert change-repl-id client-enforce-reply-list client-eviction clusterlink \
     config-rewrite-force-all crash-and-recover dict-resizing digest digest-value \
@@ -61,7 +62,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
             reply.ok();
             Ok(())
         }
-        // As `SAVE`, it waits for writes, which wait for the transaction.
+        // Like `SAVE`, this waits for pending writes, which would deadlock inside a transaction.
         (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
         (b"help", 2) => {
@@ -72,7 +73,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     }
 }
 
-/// Whether the request is one of `DEBUG` whose job writes keys.
+/// Returns whether the request is a `DEBUG` subcommand that writes keys from a background job.
 pub(crate) fn writes_keys(spec: &Spec, args: Args<'_>) -> bool {
     spec.special == Special::Debug && args.is(1, "POPULATE")
 }
@@ -91,13 +92,14 @@ fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
 fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
     let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    // A limit, so that the end of the wait can be computed.
+    // Cap the duration so that computing the deadline cannot overflow.
     cx.block_for(span.unwrap_or_default().min(Duration::from_secs(366 * 24 * 3600)));
     reply.ok();
     Ok(())
 }
 
-/// `DEBUG OBJECT key`, in the format of Redis. The address and the time of last use are constants.
+/// `DEBUG OBJECT key`: describes a value in Redis's format. The memory address and LRU fields are
+/// constants.
 fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     cx.data().turn_to(key);
     let encoding = cx.data().key(key).encoding()?.ok_or(CommandError::NoSuchKey)?;
@@ -109,8 +111,8 @@ fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>
     Ok(())
 }
 
-/// `DEBUG SET-ACTIVE-EXPIRE 0|1`: whether expired keys are removed, and leave `DBSIZE`, before
-/// anything reads them.
+/// `DEBUG SET-ACTIVE-EXPIRE 0|1`: pauses or resumes the background removal of expired keys. While
+/// it is paused, they still count toward `DBSIZE`.
 fn set_removal(
     cx: &mut ServerContext<'_, '_>,
     word: &[u8],
@@ -126,14 +128,15 @@ fn set_removal(
     Ok(())
 }
 
-/// `DEBUG PROTOCOL type`: an example of each type of reply.
+/// `DEBUG PROTOCOL type`: replies with an example of the given RESP type.
 fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     const NUMBER: &[u8] = b"1234567999999999999999999999999999999";
     let is_newer = reply.protocol() == Protocol::Three;
     match name.to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk(b"Hello World"),
         b"integer" => reply.integer(12345),
-        // Clippy takes 3.141 for an inexact π.
+        // The value is computed because Clippy would flag the literal 3.141 as an approximation of
+        // π.
         b"double" => reply.double(f64::from(3141) / 1000.0),
         b"null" => reply.null(),
         b"array" => {

@@ -1,4 +1,4 @@
-//! `DUMPDATA`: how `aryavarth backup` reads shards, or a single server.
+//! `DUMPDATA`, the protocol through which `aryavarth backup` reads shards or a standalone server.
 //!
 //! ```text
 //!  BEGIN slot [COPY] ─▶ shard, first slot, last slot, time, settings      MOVED: another node leads the shard
@@ -8,7 +8,8 @@
 //!  NEXT              ─▶ the number of keys: the end of a shard
 //! ```
 //!
-//! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
+//! If the dump fails with `SNAPSHOTENDED`, the client starts over with the `COPY` option. Closing
+//! the connection cancels the dump.
 
 use aryavarth_acl::spec::{RunsOn, arg};
 use aryavarth_connections::session::dump::Next;
@@ -69,7 +70,8 @@ fn dump_data(
         2 if args.is(1, "NEXT") => next(cx, reply),
         2 if args.is(1, "HOLD") => begin(cx, None, Basis::Snapshot, reply),
         3 if args.is(1, "HOLD") && args.is(2, "COPY") => begin(cx, None, Basis::Copy, reply),
-        // Not as a job: the threads of its pool may all wait for the held queues.
+        // Run `RELEASE` inline rather than as a job, because every job thread might be waiting for
+        // the paused write queues.
         2 if args.is(1, "RELEASE") => {
             cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
             reply.ok();
@@ -84,7 +86,8 @@ fn slot(word: &[u8]) -> Result<Slot, CommandError> {
     slot.ok_or(CommandError::text("ERR Invalid or out of range slot"))
 }
 
-/// With a slot, reads its shard at once. Without one, holds the writes for a dump of all shards.
+/// Starts a dump. Given a slot, dumps its shard and resumes writes immediately. Otherwise, dumps
+/// all shards that this node leads and keeps writes paused until `RELEASE`.
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     slot: Option<Slot>,
@@ -142,11 +145,11 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
 fn stopped(why: impl Into<Stopped>) -> CommandError {
     let why = why.into();
     let code = match &why {
-        // Another attempt would find the same key.
+        // This error is not retryable, because another attempt would hit the same invalid key.
         Stopped::InvalidKey(key) => return CommandError::because(key),
         Stopped::SnapshotEnded => "SNAPSHOTENDED",
         Stopped::Shard(NoBackup::NoCluster | NoBackup::Leaderless(_)) => "CLUSTERDOWN",
-        // Also after corruption, which a cluster repairs from other replicas.
+        // Even corruption is worth a retry, because a cluster repairs it from other replicas.
         _ => "TRYAGAIN",
     };
     CommandError::new(format!("{code} {why}; begin the backup again"))

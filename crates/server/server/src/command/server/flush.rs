@@ -1,5 +1,5 @@
-//! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database. Memory is freed quickly here, so
-//! `ASYNC` and `SYNC` are the same.
+//! `FLUSHALL` and `FLUSHDB`, which remove the keys of all databases or of one. `ASYNC` and `SYNC`
+//! behave identically because this server frees memory quickly.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::arg::{self, Argument};
@@ -81,13 +81,15 @@ fn flush(
     if cx.mode == Mode::Transaction {
         all_keys::remove_in_transaction(&mut cx.data(), &databases)?;
         if is_all {
-            // The save cannot begin before the transaction or script has ended.
+            // Only schedule the save, because it cannot start until the transaction or script has
+            // finished.
             cx.server().checkpoints.request_save();
         }
         reply.ok();
         return Ok(());
     }
-    // A source or a backup has the definitions of its indexes as commands of their own.
+    // Keep the indexes when replaying a replication source or a backup, which manage index
+    // definitions with separate commands.
     let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender().is_trusted();
     cx.offload_ok(reply, move |server| {
         crate::databases::flush::remove(server, &databases)?;
@@ -106,8 +108,8 @@ fn flush(
     })
 }
 
-/// `FLUSHALL SHARDS shard …` of the node that follows a Redis. Fails unless this node leads
-/// these shards, and knows that the cluster follows it.
+/// Handles the internal `FLUSHALL SHARDS shard …`, sent by the node that replicates from a Redis
+/// server. Fails unless this node leads those shards and knows that the cluster is a replica.
 fn flush_shards(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,

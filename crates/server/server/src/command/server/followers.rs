@@ -1,15 +1,17 @@
-//! The followers of the shards that this node leads, and their progress: for `ROLE` and `INFO`.
+//! Reports this node's followers and their progress, for `ROLE` and `INFO`.
+//!
+//! A Redis replica follows its master for the whole dataset, so a single offset describes its
+//! position. Here each shard has its own log, so a node's offset is defined as the total number of
+//! log entries that it holds for the shards that this node leads:
 //!
 //! ```text
 //!  shard 2 (led here): 1 has 40 entries, 3 has 38   ─┐     node 1: 40 + 12
 //!  shard 7 (led here): 1 has 12 entries             ─┴─▶   node 3: 38
 //! ```
 //!
-//! In Redis, a replica follows a master in everything, and an offset is its position. Here, an
-//! offset is the number of log entries that a node has of all shards led here.
-//!
-//! While the feed is on, its replicas are listed too, and offsets are those of the feed. A node's offset
-//! is then the leader's, minus the number of entries that it lacks.
+//! While the Redis replication feed is active, its replicas are listed as well and all offsets
+//! refer to the feed. A node's offset is then the leader's offset minus the number of entries that
+//! the node is missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,9 +40,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
         "O(N) for N replicas",
     )];
 
-/// `ROLE`: master, unless the server follows a Redis or the leader of a replicated server.
-/// In a cluster, its replicas are the followers of the
-/// shards that this node leads.
+/// `ROLE`: reports `master` unless the server follows a Redis primary or the leader of a replicated
+/// server. In a cluster, the listed replicas are the followers of the shards that this node leads.
 fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if let Some(followed) = cx.server().replica.following() {
         reply.array(5);
@@ -87,23 +88,25 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// The nodes and replicas that follow this server.
 #[derive(Default)]
 pub(crate) struct Following {
-    /// The position of this server: in the feed if that is on, or else in the logs of its shards.
+    /// This server's replication offset: its position in the feed if that is active, and otherwise
+    /// the sum of its shards' log positions.
     pub offset: u64,
     pub followers: Vec<Follower>,
-    /// `None` while the feed is off.
+    /// The status of the Redis replication feed, or `None` while it is inactive.
     pub feed: Option<feed::Status>,
 }
 
 pub(crate) struct Follower {
-    /// Its address for clients.
+    /// The host on which the follower accepts clients.
     pub host: String,
     pub port: u16,
-    /// As `INFO` shows it.
+    /// The replication state as shown by `INFO`, such as `online`.
     pub state: &'static str,
-    /// False for a replica before the end of its snapshot.
+    /// Whether the follower has the dataset. This is `false` for a replica that has not finished
+    /// receiving its snapshot.
     has_data: bool,
     pub offset: u64,
-    /// Time since it was last seen, at most.
+    /// An upper bound on the time since the follower was last heard from.
     pub silent_for: Duration,
 }
 
@@ -168,7 +171,7 @@ impl Follower {
     }
 }
 
-/// The data groups that this node leads.
+/// Returns the status of each data shard that this node leads.
 fn led(cluster: &Clustered) -> impl Iterator<Item = GroupStatus> {
     let groups = cluster.shards.led().filter_map(|shard| cluster.shards.of(shard).group());
     groups.map(|group| group.status())

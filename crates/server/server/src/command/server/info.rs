@@ -1,4 +1,5 @@
-//! `INFO`: statistics of the server, for people and tools. `LOLWUT`: the version, and art.
+//! `INFO`, which reports server statistics for people and monitoring tools, and `LOLWUT`, which
+//! prints the version with some generated art.
 //!
 //! ```text
 //!  # Server
@@ -55,16 +56,17 @@ pub(crate) const COMMANDS: &[Command] = &[
 #[derive(Default)]
 struct Page {
     text: String,
-    /// Why writes are refused now, if they are. Determined before: the caller may have locked a
-    /// write queue, which cannot be locked twice.
+    /// Why writes are currently rejected, if they are. This is computed in advance because the
+    /// caller may hold a write queue's lock, which is not reentrant.
     refused: Option<BatchError>,
-    /// Number of keys that commands wait for. Determined before, for the same reason.
+    /// Number of keys on which clients are blocked. This is computed in advance because the caller
+    /// may hold a write queue's lock.
     awaited_keys: usize,
-    /// The number of those keys on which a consumer group waits.
+    /// Number of keys on which consumer group readers are blocked.
     keys_awaited_by_groups: usize,
-    /// Set if the client is connected to a follower of a replicated server.
+    /// The leader to report if the client is connected to a follower of a replicated server.
     followed: Option<Followed>,
-    /// How the keys of the databases are counted.
+    /// Whether the key counts are exact or estimated.
     accuracy: Accuracy,
 }
 
@@ -81,7 +83,7 @@ impl Page {
         self.put(format_args!("{name}:{value}\r\n"));
     }
 
-    /// A number of bytes, also in a readable unit.
+    /// Writes a byte count, followed by its human-readable `_human` field.
     fn bytes(&mut self, name: &str, bytes: u64) {
         self.line(name, bytes);
         self.line(&format!("{name}_human"), human(bytes));
@@ -92,7 +94,7 @@ impl Page {
     }
 }
 
-/// Bytes as Redis writes them for people: `512B`, `1.50K`, `2.00G`.
+/// Formats a byte count in Redis's human-readable style, such as `512B`, `1.50K` or `2.00G`.
 fn human(bytes: u64) -> String {
     let units = ["K", "M", "G", "T", "P"];
     let mut amount = bytes as f64;
@@ -107,12 +109,12 @@ fn human(bytes: u64) -> String {
     shown
 }
 
-/// When a section is shown without being named.
+/// When an `INFO` section is included without being requested by name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
-    /// Without arguments, and with `default`.
+    /// Included when `INFO` is called without arguments or with `default`.
     ByDefault,
-    /// With `all` and `everything`.
+    /// Included only for `INFO all` and `INFO everything`.
     WithAll,
 }
 
@@ -123,7 +125,7 @@ struct Section {
 }
 
 impl Section {
-    /// Whether these arguments of `INFO` ask for it.
+    /// Returns whether the `INFO` arguments in `names` select this section.
     fn is_shown(&self, names: &BTreeSet<String>) -> bool {
         let has = |name: &str| names.contains(name);
         let is_default = names.is_empty() || has("default");
@@ -164,7 +166,7 @@ fn search(page: &mut Page, server: &Server) {
     }
 }
 
-/// The section about the databases.
+/// Name of the `INFO` section that lists the key counts of each database.
 const KEYSPACE: &str = "keyspace";
 
 const SECTIONS: [Section; 14] = [
@@ -188,7 +190,8 @@ const SECTIONS: [Section; 14] = [
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is_keyspace = args.len() == 2 && args.is(1, "KEYSPACE");
     if is_keyspace && cx.session.client().flags().expects_all_shards(&cx.server().data) {
-        // Another node adds up the counts of all leaders. A script is refused.
+        // This client expects cluster-wide counts, which a coordinating node sums across all
+        // leaders. Scripts are rejected.
         return all_keys::show_key_counts(&mut cx.data(), reply, |counts, reply| {
             let mut page = Page::default();
             store::key_counts(&mut page, counts);
@@ -206,7 +209,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let keys_awaited_by_groups = cx.data().keys_awaited_by_groups();
     let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
-    // Monitoring polls all sections, and must not make the server read its log each time.
+    // Count exactly only if `keyspace` is requested by name. Monitoring tools poll all sections,
+    // and must not make the server read its log each time.
     let verifies_writes = names.contains(KEYSPACE)
         && cx.mode == Mode::Single
         && all_keys::has_unverified_writes(&server.data);
@@ -224,11 +228,13 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         reply.verbatim(&filled(page, server, &names));
         Ok(())
     };
-    // Counting keys and sampling their deadlines may wait for the disk.
+    // Use a background thread when counting keys or sampling their expiration times could block on
+    // the disk.
     if reads_records || verifies_writes { cx.offload(reply, write) } else { write(server, reply) }
 }
 
-/// `LOLWUT [VERSION version …]`: the version chooses the picture. What follows it is ignored.
+/// `LOLWUT [VERSION version …]`: the version selects the picture, and any further arguments are
+/// ignored.
 fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let version =
         if args.is(1, "VERSION") { args.get(2).map(parse_integer).transpose()? } else { None };
@@ -242,9 +248,9 @@ fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// The first steps of an elementary cellular automaton, one a line, beginning with a single cell.
-/// Three neighbours are the number of the bit of `rule` that says whether there is a cell below
-/// them.
+/// Draws the first generations of an elementary cellular automaton, one per line, starting from a
+/// single live cell. Each group of three neighboring cells selects the bit of `rule` that
+/// determines the cell below them.
 fn automaton(rule: u64) -> String {
     const STEPS: usize = 16;
     const WIDTH: usize = 2 * STEPS - 1;
@@ -261,7 +267,8 @@ fn automaton(rule: u64) -> String {
     text
 }
 
-/// The text of `INFO ALL`, for metrics. It says nothing of waiting commands and refused writes.
+/// Renders `INFO ALL` for the metrics endpoint, without the counts of blocking keys or the reason
+/// for rejected writes.
 pub(crate) fn everything(server: &Server) -> String {
     let followed = server.replicated.as_ref().and_then(|it| it.followed_by_node());
     filled(Page { followed, ..Page::default() }, server, &BTreeSet::from(["all".to_owned()]))

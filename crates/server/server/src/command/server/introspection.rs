@@ -1,4 +1,4 @@
-//! `COMMAND`: describes all commands, for authors of clients and for the hints of `redis-cli`.
+//! `COMMAND`, which describes all commands for client libraries and for the hints in `redis-cli`.
 //!
 //! ```text
 //!  registry ─▶ entry    COMMAND, COMMAND INFO: how it is called, where its keys are
@@ -144,7 +144,7 @@ fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// The keys of a request that is an argument of another one.
+/// Finds the keys of a request that was passed as the arguments of `COMMAND GETKEYS`.
 fn keys_within(request: Args<'_>) -> Result<Vec<KeyPosition>, CommandError> {
     let spec = registry::resolve(&request);
     let spec = spec.ok_or(CommandError::text("ERR Invalid command specified"))?;

@@ -1,4 +1,4 @@
-//! `LATENCY`: events that took long, and the durations of all commands.
+//! `LATENCY`, which reports latency spikes and per-command latency histograms.
 
 mod graph;
 
@@ -86,7 +86,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Lists the subcommands of LATENCY", "2.8.13", "O(1)"),
 ];
 
-/// The first bucket of nanoseconds whose end is a microsecond, in powers of two: 1024 of them.
+/// Index of the histogram bucket whose upper bound is 1024 nanoseconds, or about one microsecond.
 const MICROSECOND: usize = 10;
 
 /// `LATENCY LATEST`
@@ -104,7 +104,7 @@ fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// The delays of an event.
+/// Returns the latency history of the named event, if it has one.
 fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, Series)> {
     cx.server().diagnostics.latency().all().into_iter().find(|(name, _)| name.as_bytes() == event)
 }
@@ -205,12 +205,13 @@ fn histogram(
     Ok(())
 }
 
-/// A command and its subcommands.
+/// Iterates over a command followed by its subcommands.
 fn with_parts(spec: &'static Registered) -> impl Iterator<Item = &'static Registered> {
     std::iter::once(spec).chain(spec.subcommands())
 }
 
-/// How many runs took at most this many microseconds, for each bucket with further runs.
+/// Returns `(microseconds, calls)` pairs that give how many calls took at most that long, omitting
+/// empty buckets.
 fn cumulative(totals: &CommandTotals) -> Vec<(u64, u64)> {
     let mut steps: Vec<(u64, u64)> = Vec::new();
     let mut sum = 0;

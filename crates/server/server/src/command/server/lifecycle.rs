@@ -1,7 +1,9 @@
-//! `LASTSAVE SAVE BGSAVE BGREWRITEAOF TIME SHUTDOWN`: checkpoints, backups, shutdown, and the time.
+//! Persistence and lifecycle commands: `LASTSAVE`, `SAVE`, `BGSAVE`, `BGREWRITEAOF`, `TIME` and
+//! `SHUTDOWN`.
 //!
-//! Acknowledged writes are in the log already. `SAVE` and `BGSAVE` write a checkpoint of the index,
-//! which makes the next start fast, and the RDB file, for backups and for a way back to Redis.
+//! Acknowledged writes are already in the log, so saving serves other purposes. `SAVE` and `BGSAVE`
+//! write an index checkpoint, which speeds up the next startup, and an RDB file for backups or for
+//! migrating back to Redis.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,7 +111,7 @@ pub(crate) fn save(
     cx.offload_ok(reply, |server| rdb_files::save(server, AtShutdown::Abort))
 }
 
-/// `BGSAVE [SCHEDULE]`, and `BGSAVE TO directory` for a copy of the store.
+/// `BGSAVE [SCHEDULE]`, or `BGSAVE TO directory`, which copies the store.
 fn background_save(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -124,9 +126,9 @@ fn background_save(
     let server = cx.server();
     server.checkpoints.begin().map_err(|Busy| BUSY)?;
     let own = Arc::clone(server);
-    // A thread of its own, as other work need not wait for a large file.
+    // Use a dedicated thread, so that writing a large file does not delay other background jobs.
     let started = std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
-        // `save` logs a failure, and INFO shows it.
+        // The result can be ignored because `save` logs any failure and `INFO` reports it.
         let _ = rdb_files::save(&own, AtShutdown::Abort);
     });
     if let Err(error) = started {
@@ -137,14 +139,14 @@ fn background_save(
     Ok(())
 }
 
-/// Copies the store into a directory that is empty or missing, while writers go on.
+/// Copies the store into an empty or nonexistent directory while writes continue.
 fn back_up(
     cx: &mut ServerContext<'_, '_>,
     directory: &[u8],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if cx.mode == Mode::Transaction {
-        // It may take long, and would block all other writers.
+        // The copy can take a long time, and inside a transaction it would block all other writers.
         return Err(IN_TRANSACTION);
     }
     let directory = std::str::from_utf8(directory);
@@ -214,11 +216,14 @@ fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
-/// decide on the RDB file in place of the option `save`. `NOW` does not wait for replicas, and `ABORT` ends that wait.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`
 ///
-/// The connection is closed after the final save, and after the transfer of the node's leaderships, so
-/// that the client's next command reaches the new leader.
+/// No option discards acknowledged writes. `SAVE` and `NOSAVE` override the `save` setting in
+/// deciding whether to write an RDB file. `NOW` skips the wait for replicas, and `ABORT` cancels a
+/// shutdown that is in that wait.
+///
+/// The connection is only closed after the final save and the transfer of this node's leaderships,
+/// so that the client's next command reaches the new leader.
 fn shutdown(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -240,14 +245,16 @@ fn shutdown(
     };
     let flags = args.iter().skip(1).map(flag).collect::<Option<Vec<_>>>();
     let flags = flags.and_then(ShutdownFlags::new).ok_or(CommandError::Syntax)?;
-    // The client of a node that writes no file need not wait, as other nodes serve it.
+    // Keep the connection open until shutdown completes, except on a cluster node that saves no
+    // file, where other nodes can already serve the client.
     let server = cx.server();
     let has_save_points = !server.config.current().save.is_empty();
     if server.cluster.is_none() || has_save_points || flags.has(ShutdownFlag::Save) {
         server.shutdown_clients.add(cx.session.client().id());
     }
     if stop::waits(cx.server(), &flags) {
-        // The connection stays open after `SHUTDOWN ABORT`.
+        // Close the connection only if the shutdown proceeds, so that it survives a
+        // `SHUTDOWN ABORT`.
         let client = Arc::clone(cx.session.client());
         return cx.offload(reply, move |server, _| {
             stop::run(server, &flags).map(|()| server.workers.kill(&client))
@@ -273,7 +280,7 @@ fn shutdown(
 /// Maximum time for which `SHUTDOWN` waits for the transfer of leaderships.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Blocks until a stopping node leads no shard, and no follower passes clients on to it.
+/// Blocks until this stopping node no longer leads any shard and no follower tunnels clients to it.
 fn await_handover(shutdown: &Shutdown, replicated: Option<&Replicated>) {
     shutdown.await_closing(HANDOVER_TIMEOUT);
     replicated.into_iter().for_each(Replicated::await_end_of_links);

@@ -1,6 +1,7 @@
-//! `MEMORY`: the memory of a key, and of the server.
+//! `MEMORY`, which reports the memory usage of a key or of the server.
 //!
-//! Values are on disk, so the memory of a key is the size that `maxmemory` counts for it.
+//! Because values are stored on disk, a key's memory usage is defined as the size that it
+//! contributes toward `maxmemory`.
 
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Lists the subcommands of MEMORY", "4.0.0", "O(1)"),
 ];
 
-/// Number of elements of a large collection whose size is measured by default.
+/// Default number of elements sampled to estimate the size of a large collection.
 const SAMPLES: u64 = 5;
 
 /// `MEMORY USAGE key [SAMPLES count]`
@@ -90,7 +91,7 @@ fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `MEMORY STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    // Counting the keys looks up those of the server itself, which may wait for the disk.
+    // Counting keys involves looking up the server's internal keys, which may block on the disk.
     if server.data.exceeds_memory() {
         cx.offload(reply, write_stats)
     } else {
@@ -140,7 +141,8 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         reply.integer(count as i64);
     }
     for (database, keys) in databases {
-        // The index has no sizes by database. The other keys are elements of large collections.
+        // The index does not track its size per database, so estimate it from the key count. The
+        // store's total also includes the elements of large collections.
         let share =
             u128::from(store.index_bytes) * u128::from(keys) / u128::from(store.keys.max(1));
         reply.bulk(format!("db.{database}").as_bytes());
@@ -163,7 +165,7 @@ fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     let server = cx.server();
     let index = server.data.store_stats().index_bytes;
     let clients = server.data.memory().total() as u64;
-    // The operating system frees mapped memory when it needs some.
+    // Exclude memory-mapped files, which the operating system can reclaim when it needs to.
     let own = process::needed_memory();
     let machine = system::total_memory();
     let mut text = String::new();
@@ -187,7 +189,7 @@ fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// `MEMORY MALLOC-STATS`, with the reply of a Redis whose allocator has no statistics.
+/// `MEMORY MALLOC-STATS`: replies like a Redis server whose allocator keeps no statistics.
 fn malloc_stats(
     _: &mut ServerContext<'_, '_>,
     _: Args<'_>,
@@ -197,7 +199,7 @@ fn malloc_stats(
     Ok(())
 }
 
-/// `MEMORY PURGE`: there is nothing to give back.
+/// `MEMORY PURGE`: does nothing, because there is no memory to release.
 fn purge(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.ok();
     Ok(())

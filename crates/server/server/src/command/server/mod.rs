@@ -1,4 +1,4 @@
-//! Operation of the server: settings, users, statistics, snapshots, shutdown.
+//! Server administration commands: settings, users, statistics, snapshots and shutdown.
 
 pub(crate) mod acl;
 pub(super) mod changes;

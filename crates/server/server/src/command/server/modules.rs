@@ -1,4 +1,5 @@
-//! `MODULE`: the server names the modules whose commands are built in, and cannot load any.
+//! `MODULE`, which lists the Redis modules whose commands are built in. Loading modules is not
+//! supported.
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::arg::{self, Argument};

@@ -24,7 +24,7 @@ fn monitor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    // As in Redis, the second time has no reply.
+    // As in Redis, a repeated `MONITOR` gets no reply.
     if !cx.session.is_monitor() {
         cx.server().notifier.start_monitor(cx.session);
         reply.ok();

@@ -1,8 +1,9 @@
-//! `REPLACEDATA`: replaces all keys and functions in one step, for `aryavarth restore`.
+//! `REPLACEDATA`, which `aryavarth restore` uses to replace all keys and functions atomically.
 //!
-//! `ADD` takes encoded commands. If they exceed the limits of a request, `PART` sends their first bytes.
-//! A command that fails ends the replacement. `TRY` is like `ADD`, but replies with the database, the key and the
-//! error of each command that can never succeed, so that the client can name these keys or leave them out.
+//! `ADD` loads encoded commands into the new dataset. If they exceed the request size limits, the
+//! leading bytes can be sent first with `PART`. Any failed command aborts the replacement. `TRY`
+//! works like `ADD`, except that it reports the database, key and error of each command that fails
+//! permanently, so that the client can list or skip those keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,10 +43,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
         ],
     )])];
 
-/// How long `BEGIN` waits for the end of an earlier replacement.
+/// How long `REPLACEDATA BEGIN` waits for an earlier replacement to finish.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum bytes of one `ADD` with its parts: the longest value, with its key and its encoding.
+/// Maximum size of one `ADD` including its parts, in bytes. It fits the largest value plus its key
+/// and encoding overhead.
 const MAX_COMMANDS: usize = aryavarth::limits::MAX_VALUE_LENGTH + (16 << 20);
 
 const LONG_VALUE: CommandError = CommandError::text(
@@ -54,7 +56,8 @@ const LONG_VALUE: CommandError = CommandError::text(
 const NOT_BEGUN: CommandError =
     CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
 
-/// `REPLACEDATA BEGIN|PART bytes|ADD commands|TRY commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
+/// `REPLACEDATA BEGIN|PART bytes|ADD commands|TRY commands|COMMIT|ABORT`. Other nodes also send the
+/// internal form `STEP phase shard …`.
 fn replace_data(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -90,7 +93,7 @@ fn replace_data(
     })
 }
 
-/// What is done with the bytes of a request.
+/// The `REPLACEDATA` subcommands that carry a payload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Part,
@@ -98,7 +101,7 @@ enum Action {
     Try,
 }
 
-/// A key of the new data whose command has failed.
+/// A key that could not be loaded into the new dataset, along with the error.
 struct RefusedKey {
     database: Database,
     key: Vec<u8>,
@@ -165,7 +168,7 @@ fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
     let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
-    // The first part has already passed the memory limit as a request.
+    // The first part was already checked against the memory limit when its request was read.
     if kept > 0 && data.memory().total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }

@@ -1,4 +1,4 @@
-//! `REPLICAOF`: follows a Redis until its clients move here.
+//! `REPLICAOF`, which replicates a Redis server until its clients have migrated to this one.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ fn replica_of(
         return Ok(());
     }
     if cx.mode == Mode::Transaction && !cx.turn.may_change_role {
-        // It waits for writes, which wait for the transaction.
+        // A role change waits for pending writes, which would in turn wait for this transaction.
         return Err(CommandError::text(
             "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",
         ));
@@ -78,8 +78,9 @@ fn replica_of(
     cx.offload_ok(reply, move |server| obey(server, order))
 }
 
-/// A start with a saved `replicaof` replaces the data of a single server. `KEEP DATA` prevents that.
-/// `NO ONE` leaves the file alone, as in Redis.
+/// Applies a `REPLICAOF` request. A saved `replicaof` setting would replace a standalone server's
+/// data at the next startup, so `KEEP DATA` removes it from the configuration file. `NO ONE` leaves
+/// the file unchanged, as in Redis.
 fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
     let is_single = server.cluster.is_none();
     if is_single && matches!(order, Order::EndIfWhole) {

@@ -1,4 +1,4 @@
-//! `DBSIZE`: the number of keys.
+//! `DBSIZE`, which returns the number of keys in the selected database.
 
 use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_keyspace::error::CommandResult;

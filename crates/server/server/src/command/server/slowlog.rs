@@ -1,4 +1,4 @@
-//! `SLOWLOG`: the commands that took long.
+//! `SLOWLOG`, which lists the most recent slow commands.
 
 use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;

@@ -1,4 +1,5 @@
-//! `REPLCONF SYNC PSYNC`: a replica follows this server, or `redis-cli --rdb` asks for a snapshot.
+//! `REPLCONF`, `SYNC` and `PSYNC`, through which a replica follows this server or `redis-cli --rdb`
+//! fetches a snapshot.
 //!
 //! ```text
 //!  REPLCONF capa eof ─▶ +OK
@@ -7,8 +8,8 @@
 //!  REPLCONF ACK offset ─▶ no reply
 //! ```
 //!
-//! `SYNC` gets the snapshot and the stream. After `REPLCONF rdb-only 1`, the connection is closed after the
-//! snapshot.
+//! `SYNC` always receives a full snapshot followed by the replication stream. After
+//! `REPLCONF rdb-only 1`, the connection is closed once the snapshot has been sent.
 
 use std::sync::atomic::Ordering;
 
@@ -68,7 +69,7 @@ fn replconf(
         if let Some(offset) = parse_number(&args[2]) {
             cx.server().primary.feed.acknowledge(cx.session.client().id(), offset);
         }
-        // The connection of a replica gets no replies.
+        // This reply is discarded on a replica's connection, where replies are turned off.
         reply.ok();
         return Ok(());
     }
@@ -77,7 +78,7 @@ fn replconf(
         let value = &args[at + 1];
         match args[at].to_ascii_lowercase().as_slice() {
             b"rdb-only" => announced.only_snapshot = value == b"1",
-            // Redis announces no version, but only Redis 8 has this capability.
+            // Redis does not announce its version, but this capability identifies Redis 8.
             b"capa" if value == b"rdb-channel-repl" => announced.format = Some(Format::Redis7_4),
             b"capa" if value == b"module-types" => announced.has_module_types = true,
             b"capa" => announced.finds_end |= value.eq_ignore_ascii_case(b"eof"),
@@ -94,7 +95,7 @@ fn replconf(
             b"listening-port" => {
                 announced.port = parse_number(value).and_then(|it| it.try_into().ok()).unwrap_or(0);
             }
-            // Valkey and this server announce it.
+            // Valkey and Aryavarth replicas announce their version.
             b"version" => {
                 let major = value.split(|byte| *byte == b'.').next().and_then(parse_number);
                 announced.format = major.filter(|major| *major >= 9).map(|_| Format::Valkey9);
@@ -111,7 +112,8 @@ fn replconf(
     Ok(())
 }
 
-/// A host name or an IP address. `INFO` shows it between commas.
+/// Validates a replica's host name or IP address. The character set is restricted because `INFO`
+/// embeds it in a comma-separated line.
 fn parse_host(text: &[u8]) -> Result<Box<str>, CommandError> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(byte);
     match (1..=255).contains(&text.len()) && text.iter().all(is_allowed) {
@@ -156,13 +158,14 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-/// Makes the connection that of a replica.
+/// Turns the connection into a replica's connection, and starts a full or partial synchronization.
 fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     let server = cx.server();
     if server.cluster.is_none() && !server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
     }
-    // As in Redis. So a server that is made a replica of itself, or part of a circle, keeps its data.
+    // As in Redis, refuse to sync while the upstream link is down. This keeps a server from losing
+    // its data if it replicates itself, directly or through a cycle.
     let link = server.replica.following().map(|following| following.link());
     if link.is_some_and(|link| link != LinkState::Connected) {
         return Err(CommandError::text(
@@ -171,7 +174,7 @@ fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     }
     let request = match args.get(1).zip(args.get(2)) {
         None => Request::Everything,
-        // The replica names the first byte that it lacks, counted from 1.
+        // The replica sends the one-based offset of the first byte that it is missing.
         Some((id, next)) => Request::After {
             id: id[..id.len().min(64)].to_vec(),
             offset: parse_number(next).and_then(|next| next.checked_sub(1)),

@@ -24,7 +24,8 @@ fn total(parts: &[PartReply], tag: u8) -> Option<i64> {
     parts.iter().map(|part| number(&part.bytes, tag)).sum()
 }
 
-/// One of the keys, with a chance in proportion to the slots of its leader.
+/// Picks one of the leaders' `RANDOMKEY` replies, weighted by the number of slots that each leader
+/// covers.
 pub(super) fn draw(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
     let has_key = |part: &&PartReply| number(&part.bytes, b'$').is_some_and(|length| length >= 0);
     let mut chosen = parts.first()?;

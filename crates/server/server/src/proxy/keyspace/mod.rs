@@ -1,4 +1,5 @@
-//! Runs a command about all keys at the leaders of all shards, for a client without cluster support.
+//! Runs a keyspace-wide command on the leaders of all shards, for a client that is not
+//! cluster-aware.
 //!
 //! ```text
 //!  shards, by known leader ─▶ each leader answers for exactly its shards ─▶ the replies are combined
@@ -7,7 +8,7 @@
 //! ```
 //!
 //! # Invariant
-//! - A reply covers each slot once. Otherwise the client gets an error.
+//! - A reply covers each slot exactly once. If that is not possible, the client gets an error.
 
 mod combine;
 mod scan;
@@ -33,7 +34,8 @@ use super::client::{Answer, LEADER_TIMEOUT, RETRY_DELAY, ask};
 use super::requests::{Condition, ForwardedRequests, Harm, encode};
 use crate::server::Server;
 
-/// Consecutive checks in which a node must have lost a shard before its answer is not awaited.
+/// Number of consecutive checks that must find a leader deposed before the wait for its answer is
+/// abandoned.
 const DEPOSED_CHECKS: u32 = 10;
 
 const INCOMPLETE: CommandError =
@@ -54,22 +56,24 @@ pub(crate) enum KeyspaceCommand {
 
 /// The reply of one leader.
 struct PartReply {
-    /// The number of slots that it covers.
+    /// The number of hash slots that this reply covers.
     slots: u64,
     bytes: Bytes,
 }
 
-/// A client's command on its way to all leaders.
+/// A client's keyspace-wide command that is being sent to all shard leaders.
 pub(crate) struct KeyspaceRequest {
     server: Arc<Server>,
     member: Arc<Member>,
     forwarded: ForwardedRequests,
-    /// Set after the first failed attempt since the last progress.
+    /// When to give up retrying. This is set by the first failed attempt and cleared whenever
+    /// progress is made.
     deadline: Option<Instant>,
 }
 
 impl KeyspaceRequest {
-    /// Returns the reply for the client. `forwarded` has the same `words`.
+    /// Runs the command on all shards and returns the reply for the client. `words` holds the
+    /// arguments of the request in `forwarded`.
     pub async fn run(
         server: Arc<Server>,
         command: KeyspaceCommand,
@@ -106,12 +110,14 @@ impl KeyspaceRequest {
         };
         let parts = self.ask_all(self.forwarded.clone(), Harm::None).await?;
         let protocol = self.forwarded.protocol;
-        // The keys may have many megabytes, and this thread also serves Raft.
+        // Combine the replies on a blocking thread, because they may be many megabytes and this
+        // thread also serves Raft.
         let combined = aryavarth_replication::blocking(move || combine(&parts, protocol)).await;
         combined.ok().flatten().ok_or(MALFORMED)
     }
 
-    /// Removes nothing unless all shards have a leader at the start.
+    /// Flushes all shards. Nothing is deleted unless every shard has a reachable leader at the
+    /// start.
     async fn flush(&mut self) -> Result<Vec<u8>, CommandError> {
         let probe = ForwardedRequests::of_node(Database::FIRST, Harm::None, cmd("PING").packed());
         self.ask_all(probe, Harm::None).await?;
@@ -119,7 +125,7 @@ impl KeyspaceRequest {
         Ok(b"+OK\r\n".to_vec())
     }
 
-    /// Sends requests to leaders until each slot has had them.
+    /// Sends the requests to the shard leaders, retrying until every slot is covered.
     async fn ask_all(
         &mut self,
         requests: ForwardedRequests,
@@ -142,7 +148,8 @@ impl KeyspaceRequest {
                 let answer = self.ask_leader(leader, shards.clone(), requests.clone());
                 asked.push(async move { (answer.await, shards) });
             }
-            // Waits for all answers, so that no removal follows the reply to the client.
+            // Wait for all answers even after a failure, so that no keys are deleted after the
+            // client has received its reply.
             while let Some((answer, shards)) = asked.next().await {
                 match answer {
                     Answer::Replies(bytes) if bytes.starts_with(b"-") => {
@@ -160,7 +167,8 @@ impl KeyspaceRequest {
                         parts.push(PartReply { slots, bytes });
                         done.extend(shards);
                     }
-                    // It may still run, and would remove keys that are written after a retry.
+                    // Do not retry an unanswered flush. It may still run, and would delete keys
+                    // written after the retry.
                     Answer::Missing if harm == Harm::Twice => {
                         may_have_run = true;
                         failure = Some(INCOMPLETE);
@@ -187,7 +195,8 @@ impl KeyspaceRequest {
         }
     }
 
-    /// The shards by their known leader, without those whose slots are in `done`, which is sorted.
+    /// Groups the remaining shards by their known leader, skipping those whose slots are covered by
+    /// the sorted list `done`.
     fn leaders(
         &self,
         done: &[NamedShard],
@@ -210,14 +219,14 @@ impl KeyspaceRequest {
     ) -> Answer {
         let Some(leader) = leader else { return Answer::NotReached };
         let body = encode(&requests.under(Condition::Leads(shards.clone()))).into();
-        // The time depends on the number of keys.
+        // There is no fixed timeout, because the run time depends on the number of keys.
         let answer = tokio::select! {
             biased;
             answer = ask(&self.server, &self.member, leader, &body, Timeout::NEVER) => answer,
             () = self.await_deposed(leader, &shards) => Answer::Missing,
         };
         match answer {
-            // No script writes these replies, so their text is reliable.
+            // The error text can be trusted here, because these replies never come from a script.
             Answer::Replies(bytes) if ErrorKind::of_reply(&bytes) == Some(ErrorKind::TryAgain) => {
                 Answer::Retry(String::new())
             }
@@ -225,7 +234,8 @@ impl KeyspaceRequest {
         }
     }
 
-    /// Ends a while after `leader` has lost one of these shards, as a frozen node does.
+    /// Completes a while after `leader` has lost the leadership of one of these shards, as happens
+    /// when a node freezes.
     async fn await_deposed(&self, leader: NodeId, shards: &[NamedShard]) {
         let Some(cluster) = self.server.cluster.as_deref() else { return };
         let leads = || {
@@ -241,7 +251,8 @@ impl KeyspaceRequest {
         }
     }
 
-    /// Waits before another attempt, or fails if there were enough.
+    /// Waits before the next attempt, or fails if the deadline has passed or the server is shutting
+    /// down.
     async fn pause(&mut self) -> Result<(), CommandError> {
         let timeout = self.member.timing().of(LEADER_TIMEOUT);
         let deadline = *self.deadline.get_or_insert(Instant::now() + timeout);

@@ -1,12 +1,13 @@
-//! `SCAN` of a whole cluster: one leader after the other. Any node can continue a scan.
+//! Cluster-wide `SCAN`, which visits the leaders one after another. The cursor holds all the state,
+//! so any node can continue a scan.
 //!
 //! ```text
 //!  cursor, 53 bits:  [1][mark, 16 bits][position in the leader's store, 36 bits]
 //!  mark = hash of all shards and their leaders + number of leaders that are done
 //! ```
 //!
-//! A position is valid only in one store. If a leader changes, the mark no longer fits, and the scan
-//! begins again: it may return a key twice, but must not leave one out.
+//! A position is valid only in one store. If a leader changes, the cursor's mark no longer matches
+//! and the scan restarts, because a scan may return a key twice but must never omit one.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +22,11 @@ use super::{INCOMPLETE, KeyspaceRequest, MALFORMED, error_of};
 use crate::proxy::client::Answer;
 use crate::proxy::replies::after_line;
 
-/// The bit that no cursor of a single node has.
+/// The bit that identifies a cluster-wide cursor. It is never set in a single node's cursor.
 const OF_CLUSTER: u64 = 1 << (POSITION_BITS + u16::BITS);
 
-/// Whether a cursor continues a scan of the whole cluster. `None` if it continues no scan.
+/// Returns whether a cursor belongs to a cluster-wide scan, or `None` if it does not continue any
+/// scan.
 pub(crate) fn is_cursor_of_cluster(word: &[u8]) -> Option<bool> {
     parse(word).filter(|cursor| cursor >> POSITION_BITS != 0).map(|cursor| cursor >= OF_CLUSTER)
 }
@@ -57,13 +59,13 @@ impl KeyspaceRequest {
     }
 }
 
-/// The next position in a leader's reply, and its list of keys.
+/// Splits a leader's `SCAN` reply into the next position and the encoded list of keys.
 fn page(reply: &[u8]) -> Option<(u64, &[u8])> {
     let rest = after_line(after_line(reply)?)?;
     Some((parse(rest.split(|byte| *byte == b'\r').next()?)?, after_line(rest)?))
 }
 
-/// The marks that are valid with the present leaders.
+/// The range of cursor marks that is valid for the current assignment of shards to leaders.
 struct Marks {
     first: u16,
     leaders: u16,
@@ -79,14 +81,16 @@ impl Marks {
         Marks { first: xxh3_64(&bytes) as u16, leaders: leaders.len() as u16 }
     }
 
-    /// The number of leaders that are done, and the position at the next one.
+    /// Decodes a cursor into the number of leaders already scanned and the position within the next
+    /// one.
     fn locate(&self, cursor: u64) -> (u16, u64) {
         let done = ((cursor >> POSITION_BITS) as u16).wrapping_sub(self.first);
         let is_valid = cursor >= OF_CLUSTER && done < self.leaders;
         if is_valid { (done, cursor % (1 << POSITION_BITS)) } else { (0, 0) }
     }
 
-    /// The cursor after a page. Position 0 ends the keys of a leader.
+    /// Encodes the cursor that follows a page of results. Position 0 means that the current leader
+    /// has no more keys.
     fn cursor(&self, done: u16, position: u64) -> u64 {
         let done = done + u16::from(position == 0);
         let mark = u64::from(self.first.wrapping_add(done));

@@ -1,11 +1,11 @@
-//! The shards for which a node must answer, and the check that it leads them.
+//! Identifies the shards that a node is asked to answer for, and verifies that it leads them.
 
 use aryavarth::Term;
 use aryavarth_keyspace::scope::Scope;
 use aryavarth_node::Clustered;
 use aryavarth_topology::{ShardId, ShardMap};
 
-/// A shard with its first and last slot, which a split changes.
+/// A shard ID together with its slot range, which changes when the shard is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NamedShard {
     first: u16,
@@ -32,7 +32,8 @@ impl NamedShard {
         u64::from(self.last - self.first) + 1
     }
 
-    /// Whether one of the `sorted` shards has its slots: this one, or its parent before a split.
+    /// Returns whether this shard's slots are covered by an entry of `sorted`, either the shard
+    /// itself or its parent from before a split.
     pub fn is_within(&self, sorted: &[NamedShard]) -> bool {
         let earlier = &sorted[..sorted.partition_point(|it| it.first <= self.first)];
         earlier.last().is_some_and(|it| self.last <= it.last)
@@ -48,8 +49,9 @@ impl NamedShard {
     }
 }
 
-/// The keys of these shards, and the terms in which this node leads them. `None` unless it leads
-/// all, with these slots. Equal terms at two times prove that no other node has led in between.
+/// Returns the key scope of these shards and the terms in which this node leads them, or `None`
+/// unless it leads all of them with exactly these slot ranges. If two calls return equal terms, no
+/// other node has led in between.
 pub(crate) fn leadership(cluster: &Clustered, shards: &[NamedShard]) -> Option<(Scope, Vec<Term>)> {
     let map = cluster.shards.slots().map()?;
     let known: Vec<NamedShard> = NamedShard::all(map).collect();

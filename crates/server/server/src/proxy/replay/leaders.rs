@@ -1,4 +1,4 @@
-//! Sends requests of this node to the leaders of the shards, and repeats those that had no effect.
+//! Sends this node's own requests to the shard leaders, and retries those that had no effect.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,19 +15,22 @@ use crate::proxy::{ForwardedRequests, Harm, forward_waiting};
 use crate::rdb_files::first_error;
 use crate::server::Server;
 
-/// How long requests are sent again while none succeeds.
+/// How long to keep retrying requests without any of them succeeding.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long replies are awaited after the duty has ended. The next writer waits longer before it begins.
+/// How long to wait for outstanding replies after losing the permission to write. The next writer
+/// waits longer than this before it starts.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The permission of this node to write to all shards. At most one node holds it at a time.
 pub(crate) trait Duty {
+    /// Checks that this node may write now.
+    ///
     /// # Errors
-    /// Why this node may not write now.
+    /// Returns the reason if it may not.
     fn check(&self) -> Result<(), String>;
 
-    /// Whether this node should stop trying.
+    /// Returns whether the permission has ended, so that this node should stop retrying.
     fn has_ended(&self) -> bool;
 }
 
@@ -38,16 +41,19 @@ pub(crate) struct Leaders<'s> {
 }
 
 impl<'s> Leaders<'s> {
-    /// `None` unless the server is a node of a sharded cluster.
+    /// Creates a handle for reaching the shard leaders, or returns `None` if the server is not part
+    /// of a sharded cluster.
     pub fn of(server: &'s Arc<Server>, duty: impl Duty + 's) -> Option<Leaders<'s>> {
         let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded())?;
         Some(Leaders { server, cluster, duty: Box::new(duty) })
     }
 
-    /// Sends `command` to each leader, with its [`ShardSlots`] as further words, until each slot has had it.
+    /// Sends `command` to each leader with its [`ShardSlots`] appended as arguments, retrying until
+    /// every slot is covered.
     ///
     /// # Errors
-    /// The last refusal, if the duty ends or no leader accepts the command for a while.
+    /// Returns the last rejection if this node loses its permission to write, or if no leader
+    /// accepts the command within the timeout.
     pub fn send_to_each(&self, command: &Command, database: Database) -> io::Result<()> {
         let mut done = Vec::new();
         let mut deadline = clock::monotonic() + TIMEOUT;
@@ -74,7 +80,8 @@ impl<'s> Leaders<'s> {
         Ok(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 
-    /// Asks the leaders of the shards that are not `done`. Returns the shards of each, with its reply.
+    /// Sends `command` to the leaders of the shards that are not in `done`. Returns each leader's
+    /// shards together with its reply.
     fn ask_others(
         &self,
         command: &Command,
@@ -101,7 +108,7 @@ impl<'s> Leaders<'s> {
         Ok(by_leader.into_values().zip(replies).collect())
     }
 
-    /// Sends all requests at once, and returns their replies in order.
+    /// Sends all requests concurrently and returns their replies in order.
     pub(super) fn ask<F: Future<Output = Vec<u8>> + Send + 'static>(
         &self,
         requests: impl Iterator<Item = F>,
@@ -120,7 +127,8 @@ impl<'s> Leaders<'s> {
             let next = async { tokio::time::timeout(RETRY_DELAY, tasks.join_next()).await };
             if let Ok(Some(joined)) = self.cluster.runtime.block_on(next) {
                 let (number, bytes) = joined.map_err(io::Error::other)?;
-                // Another thread has allocated them. Freeing them must not hide the decoded copy.
+                // Another thread allocated this buffer. Charge it to this thread, so that freeing
+                // it does not cancel out the memory of the decoded copy.
                 aryavarth_base::heap::adopt(bytes.capacity());
                 replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
             } else if self.duty.has_ended()
@@ -134,7 +142,8 @@ impl<'s> Leaders<'s> {
         Ok(replies)
     }
 
-    /// Waits before another attempt. Fails with `why` if there is to be none.
+    /// Waits before the next attempt. Fails with `why` if the deadline has passed or the permission
+    /// to write has ended.
     pub(super) fn pause(&self, deadline: Duration, why: String) -> io::Result<()> {
         std::thread::sleep(RETRY_DELAY);
         match self.duty.has_ended() || clock::monotonic() >= deadline {

@@ -1,4 +1,4 @@
-//! Sends commands of this server to the shards of its cluster: those of a source, or of a restore.
+//! Replays commands from a replication source or a restore on the shards of this server's cluster.
 
 mod leaders;
 mod shards;
@@ -13,10 +13,10 @@ use self::shards::Shards;
 use crate::rdb_files::Applier;
 use crate::server::Server;
 
-/// An applier that begins in `database`, and reaches all shards.
+/// Returns an applier that can reach all shards and starts with `database` selected.
 ///
 /// # Errors
-/// If there are too many open files.
+/// Fails if the process has too many open files.
 pub(crate) fn applier<'s>(
     server: &'s Arc<Server>,
     database: Database,

@@ -1,7 +1,9 @@
-//! Applies the commands of a Redis to a sharded cluster: sends each one to the leader of its keys' shard.
+//! Applies commands from Redis to a sharded cluster by sending each one to the leader of its keys'
+//! shard.
 //!
-//! The commands for one shard and one database go as transactions of up to [`MAX_COMMANDS`]. So they have
-//! their effect as a whole or not at all, and can be sent again after a change of leadership or a split.
+//! Commands for the same shard and database are sent in transactions of up to [`MAX_COMMANDS`].
+//! Each group therefore takes effect atomically, and can be resent after a leadership change or a
+//! split.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,27 +21,29 @@ use crate::proxy::{ForwardedRequests, Harm, forward};
 use crate::rdb_files::{Destination, OwnConnection, Refused, connect_to_self, first_error};
 use crate::server::Server;
 
-/// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.
+/// Maximum number of commands in one transaction. Transactions are also limited to `MAX_BYTES`, and
+/// a larger command is sent on its own.
 const MAX_COMMANDS: usize = 1000;
 const MAX_BYTES: usize = 256 << 10;
-/// Codes of errors that another attempt may avoid. The commands had no effect.
+/// Codes of transient errors, after which the commands had no effect and can be retried.
 const PASSING: [ErrorKind; 4] =
     [ErrorKind::ClusterDown, ErrorKind::TryAgain, ErrorKind::Moved, ErrorKind::CrossSlot];
 
 pub(super) struct Shards<'s> {
     server: &'s Arc<Server>,
     leaders: Leaders<'s>,
-    /// For commands without keys, such as `FUNCTION LOAD`.
+    /// A connection to this server, used for commands without keys such as `FUNCTION LOAD`.
     own: OwnConnection,
     database: Database,
     refused: Vec<Refused>,
 }
 
-/// A command with keys.
+/// A command with keys that is waiting to be sent to its shard.
 struct Unit<'b> {
     packed: Cow<'b, [u8]>,
     database: Database,
-    /// The lowest and the highest slot of its keys. A shard has one range of slots.
+    /// The lowest and highest slot of the command's keys. These two suffice because each shard owns
+    /// a contiguous range of slots.
     slots: (Slot, Slot),
     offset: u64,
 }
@@ -63,8 +67,10 @@ impl Destination for Shards<'_> {
 }
 
 impl<'s> Shards<'s> {
+    /// Opens a destination that applies commands to the shards, starting in `database`.
+    ///
     /// # Errors
-    /// If there are too many open files.
+    /// Fails if the process has too many open files.
     pub fn open(
         server: &'s Arc<Server>,
         leaders: Leaders<'s>,
@@ -74,7 +80,8 @@ impl<'s> Shards<'s> {
         Ok(Shards { server, leaders, own, database, refused: Vec::new() })
     }
 
-    /// Adds a command to `units`, or applies them and then the command.
+    /// Buffers a command in `units`. If ordering requires it, applies the buffered commands first
+    /// and then this one.
     fn add<'b>(
         &mut self,
         units: &mut Vec<Unit<'b>>,
@@ -84,7 +91,8 @@ impl<'s> Shards<'s> {
     ) -> io::Result<()> {
         let spec = self.server.acl.commands.of_request(words);
         let database = self.database;
-        // The leaders trust this node, and cannot see that the command comes from a source.
+        // Validate the command here, because the leaders trust this node and cannot tell that it
+        // came from a replication source.
         if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
             self.refused.push(Refused { offset, error });
             return Ok(());
@@ -113,7 +121,8 @@ impl<'s> Shards<'s> {
             (Special::Delete, Some((low, high))) if low != high => add_each("DEL", 1),
             (Special::SetMany, Some((low, high))) if low != high => add_each("SET", 2),
             (special, Some(slots)) => {
-                // The units of two databases are applied in any order.
+                // Buffered commands for different databases are applied in any order, so a command
+                // that spans two databases must run on its own.
                 let crosses_databases = matches!(special, Special::Move | Special::Copy);
                 if crosses_databases {
                     self.apply(units)?;
@@ -137,7 +146,8 @@ impl<'s> Shards<'s> {
         Ok(())
     }
 
-    /// Returns when all units are applied or refused.
+    /// Sends the buffered commands to their leaders, and blocks until each has been applied or
+    /// rejected.
     fn apply(&mut self, units: &mut Vec<Unit<'_>>) -> io::Result<()> {
         let mut deadline = clock::monotonic() + TIMEOUT;
         let mut most = MAX_COMMANDS;
@@ -155,7 +165,8 @@ impl<'s> Shards<'s> {
                     continue;
                 }
                 if numbers.len() > 1 && matches!(reply, Value::Error(_)) {
-                    // Only one of the commands may be the cause.
+                    // A single command may have caused the whole transaction to fail, so retry the
+                    // commands one at a time.
                     most = 1;
                     continue;
                 }
@@ -176,7 +187,8 @@ impl<'s> Shards<'s> {
         Ok(())
     }
 
-    /// The numbers of the first units of each shard and database, `most` of each. Refuses those with keys in several shards.
+    /// Returns the indexes of up to `most` commands to send next for each shard and database.
+    /// Rejects commands whose keys span several shards.
     fn next_parts(
         &mut self,
         units: &[Unit<'_>],
@@ -211,7 +223,7 @@ fn number(word: Option<&[u8]>) -> Option<i64> {
     str::from_utf8(word?).ok()?.parse().ok()
 }
 
-/// The requests that apply these units as a whole.
+/// Builds the requests that apply the selected commands atomically.
 fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> ForwardedRequests {
     let own = |request| ForwardedRequests::of_node(database, Harm::Twice, request);
     match numbers {
@@ -220,10 +232,11 @@ fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> For
     }
 }
 
-/// The error of requests that had no effect and may be sent again.
+/// Returns the error text if `reply` is a transient failure, meaning that the requests had no
+/// effect and can be retried.
 ///
 /// # Errors
-/// If their outcome is unknown.
+/// Fails if the outcome of the requests is unknown.
 fn passing_failure(reply: &Value) -> io::Result<Option<String>> {
     let Value::Error(error) = reply else { return Ok(None) };
     let text = error.to_string();

@@ -1,4 +1,5 @@
-//! The links of the leader: it accepts them from followers, and gives new tunnels to its workers.
+//! The leader's side of tunnelling: accepts links from followers and assigns new tunnels to
+//! workers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +11,8 @@ use aryavarth_replication::{Messages, Timing};
 
 use super::{Replicated, pipe, wake};
 
-/// Serves the link of a follower, and returns the messages for it. `None` unless this node leads.
+/// Starts serving a follower's link and returns the stream of outgoing messages, or `None` if this
+/// node is not the leader.
 pub(crate) fn accept_link(
     cluster: &Clustered,
     replicated: &Replicated,
@@ -31,7 +33,7 @@ pub(crate) fn accept_link(
     Some(outgoing)
 }
 
-/// Returns when the link has failed.
+/// Processes a follower's messages until the link fails.
 async fn serve(
     link: &Arc<Link>,
     mut incoming: Messages,

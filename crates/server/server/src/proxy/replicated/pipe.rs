@@ -1,6 +1,6 @@
-//! Moves the frames of a link through a pipe between two nodes, which is encrypted and authenticated.
+//! Carries the frames of a link over an encrypted and authenticated pipe between two nodes.
 //!
-//! Each message has whole frames. One without any is a heartbeat.
+//! Each message contains only whole frames. An empty message is a heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use tokio::time::timeout;
 
 /// Time without frames after which a heartbeat is sent.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Time without a message after which a link has failed.
+/// How long a link may go without a message before it is considered to have failed.
 pub(super) const LINK_TIMEOUT: Timeout = Timeout::from_secs(3);
 
-/// The messages for the other node, until the link is closed.
+/// Returns the stream of messages to send to the other node, which ends when the link is closed.
 pub(super) fn outgoing(link: Arc<Link>) -> Messages {
     Box::pin(stream::unfold(link, |link| async move {
         let frames = timeout(HEARTBEAT, link.next_message()).await.unwrap_or(Some(Vec::new()))?;
@@ -24,7 +24,8 @@ pub(super) fn outgoing(link: Arc<Link>) -> Messages {
     }))
 }
 
-/// Waits for a message of the other node, and gives it to the link. `None` if the link has failed.
+/// Waits for a message from the other node and passes it to the link. Returns `None` if the link
+/// has failed.
 pub(super) async fn receive(
     link: &Arc<Link>,
     incoming: &mut Messages,

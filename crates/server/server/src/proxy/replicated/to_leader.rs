@@ -1,5 +1,6 @@
-//! The link of a follower to the leader. The first client that needs it opens it. It ends when its
-//! pipe fails, or when another node leads and the old leader has sent its last replies.
+//! A follower's link to the leader. The link is opened when the first client needs it. It closes
+//! when its pipe fails, or once the leadership has changed and the old leader has sent its last
+//! replies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,29 +19,30 @@ use super::{Leadership, Replicated, wake};
 
 /// Delay before the next attempt to open a link.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Interval between checks whether another node leads.
+/// Interval between checks for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a deposed leader to send its last replies.
 const LAST_REPLIES: Timeout = Timeout::from_secs(10);
-/// A deposed leader that was silent for so long has failed, and is not waited for.
+/// A deposed leader that has been silent for this long is presumed to have failed, and its replies
+/// are no longer awaited.
 const SILENCE: Timeout = Timeout::from_secs(1);
 
-/// The newest link.
+/// Holds a follower's most recent link to the leader.
 #[derive(Default)]
 pub(crate) struct ToLeader(Mutex<Option<Arc<Carrier>>>);
 
-/// Moves the frames of one link.
+/// The state of the task that carries one link's frames to and from the leader.
 struct Carrier {
     leader: NodeId,
     link: Arc<Link>,
     /// Whether the leader has accepted the link.
     is_open: AtomicBool,
     is_ending: AtomicBool,
-    /// By the monotonic clock.
+    /// When the last message arrived from the leader, on the monotonic clock.
     last_message: Mutex<Duration>,
 }
 
-/// What the task of a [`Carrier`] needs of the server.
+/// The parts of the server that a [`Carrier`] task needs.
 struct Surroundings {
     member: Arc<Member>,
     leadership: Arc<Leadership>,
@@ -48,7 +50,8 @@ struct Surroundings {
 }
 
 impl ToLeader {
-    /// The link to `leader`. `None` while it is being opened.
+    /// Returns the link to `leader`, or `None` if it is not open yet. Starts opening it if
+    /// necessary.
     pub fn link(
         &self,
         cluster: &Clustered,
@@ -92,7 +95,8 @@ impl Carrier {
         surroundings.leadership.shards.route_changes().announce();
     }
 
-    /// Returns when another node leads, and no further reply is expected.
+    /// Completes once another node has become the leader and no more replies are expected from the
+    /// old one.
     async fn outlast_leader(&self, surroundings: &Surroundings) {
         let Surroundings { member, leadership, .. } = surroundings;
         let is_replaced = || {
@@ -105,14 +109,15 @@ impl Carrier {
         let until = clock::monotonic() + member.timing().of(LAST_REPLIES);
         let silence = member.timing().of(SILENCE);
         let is_awaited = || clock::monotonic() < until.min(*self.last_message.lock() + silence);
-        // If the old leader leads again, new clients need a link that lasts.
+        // Keep new clients off this link, which is about to close. They need a fresh one if the old
+        // leader is re-elected.
         self.is_ending.store(true, Ordering::Release);
         while self.link.expects_bytes() && is_awaited() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Returns when the link has failed.
+    /// Opens the pipe to the leader and processes its messages until the link fails.
     async fn carry(&self, surroundings: &Surroundings) {
         let outgoing = pipe::outgoing(Arc::clone(&self.link));
         let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;

@@ -1,4 +1,5 @@
-//! `WATCH` of keys whose shard another node leads. That node keeps the watch between two calls.
+//! Implements `WATCH` for keys whose shard is led by another node. Between forwarded calls, the
+//! leader keeps ("parks") the watch and identifies it by a ticket.
 //!
 //! ```text
 //!  WATCH            ─▶ the leader watches the keys, and parks the watch ─▶ a ticket
@@ -8,9 +9,10 @@
 //! ```
 //!
 //! # Invariants
-//! - The leader issues each ticket, and accepts it once. So a repeated or late call cannot replace
-//!   a watch by a newer one.
-//! - Without its parked watch, a transaction does not run: `EXEC` replies as if a key had changed.
+//! - The leader issues each ticket and accepts it only once, so a duplicate or delayed call cannot
+//!   replace a watch with a newer one.
+//! - A transaction does not run if its parked watch is missing. `EXEC` then replies as if a key had
+//!   changed.
 
 mod parked;
 
@@ -26,15 +28,15 @@ use super::client::{ANSWER_TIMEOUT, forward};
 use super::requests::{Condition, ForwardedRequests, Harm, encode};
 use crate::server::Server;
 
-/// The answer to a call whose ticket is unknown.
+/// The reply to a forwarded call whose watch ticket is unknown.
 pub(crate) const LOST: &[u8] = b"-WATCHLOST\r\n";
 pub(super) const OK: &[u8] = b"+OK\r\n";
 
-/// What a client has watched before a `WATCH`.
+/// The state of a client's existing watch when it sends another `WATCH`.
 pub(crate) enum EarlierWatch {
     Nothing,
     Parked(Ticket),
-    /// Keys that the leader does not watch.
+    /// The client has watched keys that the leader is not tracking.
     Lost,
 }
 
@@ -79,7 +81,7 @@ pub(crate) async fn forward_watched(
     if reply == LOST { discarded } else { reply }
 }
 
-/// Ends a parked watch, by a call without requests.
+/// Releases a parked watch by sending its node a call that contains no requests.
 pub(crate) fn release(server: &Server, ticket: Ticket) {
     let Some(cluster) = server.cluster.as_deref() else { return };
     let Some(member) = cluster.member().cloned() else { return };
@@ -89,12 +91,12 @@ pub(crate) fn release(server: &Server, ticket: Ticket) {
     let empty = ForwardedRequests::of_node(Database::FIRST, Harm::None, Vec::new());
     let body = encode(&empty.under(Condition::Unchanged(ticket.number)));
     tasks::begin(&cluster.runtime, async move {
-        // After a failure, the watch expires.
+        // If the release fails, the watch eventually expires on its own.
         let _ = member.pass_on(ticket.node, body.into(), ANSWER_TIMEOUT).await;
     });
 }
 
-/// The answer to a `WATCH` that has succeeded.
+/// Encodes the reply to a successful forwarded `WATCH`, which carries the ticket.
 pub(super) fn ticket_reply(ticket: Ticket) -> Vec<u8> {
     format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
 }

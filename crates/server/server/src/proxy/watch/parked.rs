@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::server::Server;
 
-/// Time after which a watch is dropped, as the node of its client may have failed.
+/// Time after which a parked watch is dropped, in case its client's node has failed.
 const LIFETIME: Duration = Duration::from_secs(600);
 /// Maximum number of watches that expire in one step.
 const EXPIRED_AT_ONCE: usize = 256;
@@ -22,11 +22,12 @@ const EXPIRED_AT_ONCE: usize = 256;
 #[derive(Default)]
 pub(crate) struct ParkedWatches {
     last_number: Mutex<Option<u64>>,
-    /// By the number of their ticket, so the oldest is first.
+    /// The parked watches by ticket number, which orders them from oldest to newest.
     watches: Mutex<BTreeMap<u64, ParkedWatch>>,
 }
 
-/// Its keys are watched until it is dropped or resumed.
+/// A watch kept for a client of another node. Its keys remain watched until it is dropped or
+/// resumed.
 pub(crate) struct ParkedWatch {
     server: Weak<Server>,
     since: Duration,
@@ -34,7 +35,8 @@ pub(crate) struct ParkedWatch {
 }
 
 impl ParkedWatches {
-    /// The number of a new ticket. The first is random, so those of other processes do not fit.
+    /// Returns a new ticket number. The sequence starts at a random value so that tickets from
+    /// other processes do not match.
     pub fn issue(&self) -> u64 {
         let mut last = self.last_number.lock();
         let number = last.unwrap_or_else(|| random() >> 1) + 1;
@@ -81,7 +83,7 @@ impl Drop for ParkedWatch {
     fn drop(&mut self) {
         let Some((watch, memory)) = self.watch.take() else { return };
         let Some(server) = self.server.upgrade() else { return };
-        // This thread may hold a write queue.
+        // Unwatch on the background thread, because this thread may be holding a write queue lock.
         server.jobs.run_in_background(Box::new(move |server| {
             server.unwatch(watch);
             drop(memory);

@@ -1,4 +1,5 @@
-//! Before a single server stops, it pauses writes and waits for its replicas, up to `shutdown-timeout`.
+//! Pauses writes and waits up to `shutdown-timeout` for replicas to catch up before a standalone
+//! server shuts down.
 //!
 //! ```text
 //!  writes pause ─▶ those in flight are committed ─▶ replicas acknowledge them ─▶ `conclude`: the feed ends
@@ -24,43 +25,47 @@ pub(crate) struct Farewell(Mutex<Progress>);
 
 #[derive(Default)]
 struct Progress {
-    /// The end of the wait, by the monotonic clock. All requests to stop share it.
+    /// When to stop waiting for replicas, on the monotonic clock. Concurrent shutdown requests
+    /// share this deadline.
     deadline: Option<Duration>,
     is_concluded: bool,
-    /// Number of waits that were aborted.
+    /// Number of shutdowns that have been aborted.
     aborted: u64,
 }
 
-/// A wait that has ended. Writes are paused until the server stops, or the caller [aborts](abort).
+/// Proof that the wait for replicas has finished. Writes stay paused until the server shuts down or
+/// the caller [aborts](abort).
 pub(crate) struct Paused {
     deadline: Duration,
-    /// Number of earlier waits that were aborted.
+    /// The abort count when this wait began, used to detect a later `SHUTDOWN ABORT`.
     number: u64,
 }
 
 impl Farewell {
-    /// The time for which the server still waits.
+    /// Returns how much longer the shutdown will wait for replicas, or `None` if no wait has begun.
     pub fn remaining(&self) -> Option<Duration> {
         self.0.lock().deadline.map(|deadline| deadline.saturating_sub(clock::monotonic()))
     }
 
-    /// Number of shutdowns that were aborted.
+    /// Returns the number of shutdowns that have been aborted.
     pub fn aborted(&self) -> u64 {
         self.0.lock().aborted
     }
 }
 
-/// Whether a shutdown waits for replicas. The nodes of a cluster hand their clients over instead.
+/// Returns whether a shutdown must wait for replicas. Cluster nodes hand their clients over
+/// instead.
 pub(crate) fn is_needed(server: &Server) -> bool {
     server.cluster.is_none()
         && !server.config.current().shutdown_timeout.duration().is_zero()
         && server.primary.feed.status().replicas.iter().any(|replica| replica.acknowledges)
 }
 
-/// Pauses writes, and blocks until the replicas have all of them or the time is over.
+/// Pauses writes and blocks until the replicas have acknowledged all of them or the timeout
+/// expires.
 ///
 /// # Errors
-/// After `SHUTDOWN ABORT`.
+/// Fails if `SHUTDOWN ABORT` cancels the wait.
 pub(crate) fn wait(server: &Server) -> Result<Paused, CommandError> {
     let timeout = server.config.current().shutdown_timeout.duration();
     let mut progress = server.primary.farewell.0.lock();
@@ -69,7 +74,8 @@ pub(crate) fn wait(server: &Server) -> Result<Paused, CommandError> {
     server.clients.pause().begin_for_shutdown();
     drop(progress);
     tracing::info!(seconds = timeout.as_secs(), "stopping: writes paused, waiting for replicas");
-    // A command that holds the queue may be about to start a job.
+    // Wait for commits before listing the writing jobs, because a command that holds the queue may
+    // be about to start one.
     paused.await_commits(server)?;
     let writers = server.jobs.writers();
     paused.until(server, || writers.have_ended())?;
@@ -78,7 +84,8 @@ pub(crate) fn wait(server: &Server) -> Result<Paused, CommandError> {
     Ok(paused)
 }
 
-/// Ends the wait, and lets clients write again. Returns whether there was one.
+/// Cancels the shutdown wait and lets clients write again. Returns whether there was a wait to
+/// cancel.
 pub(crate) fn abort(server: &Server) -> bool {
     let mut progress = server.primary.farewell.0.lock();
     if progress.is_concluded || progress.deadline.take().is_none() {
@@ -91,10 +98,11 @@ pub(crate) fn abort(server: &Server) -> bool {
 }
 
 impl Paused {
-    /// Ends the feed, so that the replicas can resume after a restart. The server must stop then.
+    /// Closes the feed so that the replicas can resume after a restart. The server must shut down
+    /// afterwards.
     ///
     /// # Errors
-    /// If `SHUTDOWN ABORT` has come first.
+    /// Fails if `SHUTDOWN ABORT` has already cancelled the shutdown.
     pub fn conclude(self, server: &Server) -> Result<(), CommandError> {
         let mut progress = server.primary.farewell.0.lock();
         if progress.aborted != self.number {
@@ -109,7 +117,7 @@ impl Paused {
             tracing::warn!(replica = address, offset, "replica may be missing the latest writes");
         }
         feed.close();
-        // Adds the last keys that have expired.
+        // Computing the final position also adds deletions for the last expired keys to the feed.
         succession::last_position(server);
         self.await_replicas(server)
     }
@@ -129,7 +137,8 @@ impl Paused {
         self.until(server, || feed.lacking(end).is_empty())
     }
 
-    /// Blocks until `is_done`, the deadline, or a `SHUTDOWN NOW`.
+    /// Blocks until `is_done` returns `true`, the deadline passes, or a client sends
+    /// `SHUTDOWN NOW`.
     fn until(&self, server: &Server, is_done: impl Fn() -> bool) -> Result<(), CommandError> {
         while server.primary.farewell.aborted() == self.number {
             if is_done()

@@ -1,5 +1,9 @@
-//! The replicas that follow this server by `PSYNC` or `SYNC`, such as a Redis. The module `replica` is the
-//! other direction.
+//! Serves replicas, such as a Redis server, that follow this server using `PSYNC` or `SYNC`. The
+//! `replica` module handles the opposite direction.
+//!
+//! A new replica receives an RDB snapshot followed by the feed, which is the stream of committed
+//! changes expressed as Redis commands. A replica that reconnects skips the snapshot if the changes
+//! after its offset are still available.
 //!
 //! ```text
 //!  a thread for each replica:  snapshot ─┬─▶ pieces ─▶ the worker of its connection ─▶ replica
@@ -8,10 +12,11 @@
 //! ```
 //!
 //! # Invariants
-//! - A snapshot and its offset are taken while no write is in flight. So the stream has exactly the changes that
-//!   the snapshot lacks.
+//! - A snapshot and its offset are taken while no write is in flight, so the stream contains
+//!   exactly the changes that the snapshot lacks.
 //! - No writer waits for a replica.
-//! - Only the leader of a replicated server has replicas, and their connections end with its term.
+//! - In a replicated server, only the leader serves replicas, and their connections close when its
+//!   term ends.
 
 pub(crate) mod farewell;
 pub(crate) mod feed;
@@ -39,21 +44,23 @@ use crate::psync::primary::feed::Progress;
 use crate::rdb_files::{Dump, Pieces, start_transfer};
 use crate::server::Server;
 
-/// Interval at which the threads notice that a replica has left, or that the server stops.
+/// How often the replication threads check whether a replica has disconnected or the server is
+/// shutting down.
 const TICK: Duration = Duration::from_millis(100);
 
-/// What a replica asks for.
+/// The kind of synchronization that a replica requests.
 pub(crate) enum Request {
-    /// `SYNC`
+    /// `SYNC`: a full resynchronization.
     Everything,
-    /// `PSYNC`: what follows an offset of the feed with this id, or else everything.
+    /// `PSYNC`: continue after `offset` in the history with this replication ID, falling back to a
+    /// full resynchronization.
     After { id: Vec<u8>, offset: Option<u64> },
 }
 
-/// Begins to serve a replica.
+/// Starts a thread that serves a replica.
 ///
 /// # Errors
-/// If there are too many replicas or threads.
+/// Fails if there are too many replicas or a thread cannot be spawned.
 pub(crate) fn serve(
     server: &Arc<Server>,
     client: &Arc<Client>,
@@ -63,7 +70,8 @@ pub(crate) fn serve(
     upkeep::start(server)?;
     let mut progress = Progress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
-    // After `SYNC`, Redis sends no `REPLCONF ACK`, for which a snapshot with an end mark would wait.
+    // A snapshot with an EOF marker waits for `REPLCONF ACK`, so it cannot be used after `SYNC`,
+    // where Redis sends no acknowledgements.
     progress.acknowledges = matches!(request, Request::After { .. });
     announced.finds_end &= progress.acknowledges;
     if !server.primary.feed.admit(progress) {
@@ -82,7 +90,7 @@ pub(crate) fn serve(
         .inspect_err(|_| server.primary.feed.remove(client.id()))
 }
 
-/// Sends a snapshot if the replica needs one, and the stream until the server stops.
+/// Sends a snapshot if the replica needs one, then streams changes until the server shuts down.
 fn send(
     server: &Arc<Server>,
     client: &Client,
@@ -126,7 +134,8 @@ fn send(
     loop {
         let is_last = server.data.shutdown().is_closing();
         let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
-        // After the read: in a later term, the replica would lack the writes of another leader before this piece.
+        // Check the term after reading. If it has changed, the replica would be missing another
+        // leader's writes that precede this chunk.
         check_term()?;
         let offered = modules::Features::of_replica(&server.data.config().current(), announced);
         if let Some(why) = scanner.scan(&piece).refusal(offered) {
@@ -144,12 +153,12 @@ fn send(
     }
 }
 
-/// The term in which this node leads a replicated server.
+/// Returns the term in which this node leads a replicated server, if it does.
 fn led_term(replicated: Option<&Replicated>) -> Option<Term> {
     replicated?.leadership.term()
 }
 
-/// Takes a snapshot, with its position in the feed.
+/// Takes a snapshot and returns it with its position in the replication feed.
 fn begin(server: &Server, client: &Client) -> io::Result<(Dump, Position)> {
     let (dump, position) = Dump::begin(server, server.data.queue_ids(), || {
         let position = server.primary.feed.begin(client.id(), server.replica.ledger.position());

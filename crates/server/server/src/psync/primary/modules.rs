@@ -1,8 +1,9 @@
-//! Finds values of module types, and idempotent producers, in the stream for a replica.
+//! Detects module-type values and idempotent stream producers in the stream sent to a replica.
 //!
-//! A Redis without the module would only log that a command is unknown, and go on without the key. It does
-//! not announce its modules, so the operator must: `replicas-have-modules`. Nor does it announce its
-//! release, and producers need `replica-format redis-8.6`.
+//! A Redis that lacks a module would merely log an unknown command and continue without the key.
+//! Replicas do not announce their modules, so the operator must confirm them with
+//! `replicas-have-modules`. They do not announce their version either, so producers require
+//! `replica-format redis-8.6`.
 
 use std::io::{self, Write};
 
@@ -10,25 +11,25 @@ use aryavarth_connections::session::Announced;
 use aryavarth_settings::{Config, ReplicaFormat, Switch};
 use aryavarth_types::{integer, rdb};
 
-/// Number of bytes that are kept of the start of a word or a line.
+/// Number of leading bytes that the scanner keeps from each argument or header line.
 const KEPT: usize = 32;
-/// The place of the payload in `RESTORE`.
+/// Index of the payload argument in a `RESTORE` command.
 pub(super) const PAYLOAD: usize = 3;
 
-/// Whether a replica may get values of module types. A file may always have them: a Redis without the
-/// module refuses to load it.
+/// Returns whether a replica may be sent module-type values. They are always allowed in a snapshot
+/// file, because a Redis without the module refuses to load it.
 pub(super) fn are_accepted(config: &Config, announced: Announced) -> bool {
     announced.has_module_types
         || announced.only_snapshot
         || config.replicas_have_modules == Switch::Yes
 }
 
-/// Whether this command needs idempotent producers.
+/// Returns whether the named command requires support for idempotent producers.
 pub(super) fn is_about_producers(name: &[u8]) -> bool {
     matches!(name, b"XIDMPRECORD" | b"XCFGSET")
 }
 
-/// What not every replica can keep.
+/// Data features that not every replica supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Features {
     pub modules: bool,
@@ -42,7 +43,8 @@ impl Features {
         Features { modules: are_accepted(config, announced), producers }
     }
 
-    /// Why a replica with the features `offered` must not get these.
+    /// Returns why a replica that supports `offered` must not receive data with these features, or
+    /// `None` if it may.
     pub fn refusal(self, offered: Features) -> Option<&'static str> {
         if self.modules && !offered.modules {
             return Some("a replica may lack a module: see `replicas-have-modules`");
@@ -52,20 +54,22 @@ impl Features {
     }
 }
 
-/// Reads commands in pieces, which may end anywhere.
+/// An incremental RESP scanner that accepts commands split into chunks at arbitrary points.
 #[derive(Default)]
 pub(super) struct Scanner {
-    /// The start of the current word or line.
+    /// The first bytes of the current argument or header line.
     start: Vec<u8>,
-    /// Remaining bytes of the current word, with the end of its line. 0 in a line with a length.
+    /// Bytes remaining in the current argument, including its CRLF, or 0 while reading a length
+    /// header.
     left: usize,
-    /// The place of the current word in its command.
+    /// Index of the current argument within its command.
     place: usize,
     is_restore: bool,
 }
 
 impl Scanner {
-    /// The features of the names and payloads that the piece completes.
+    /// Scans the next chunk, and returns the features required by the command names and payloads
+    /// that end in it.
     pub fn scan(&mut self, mut piece: &[u8]) -> Features {
         let mut found = Features::default();
         while !piece.is_empty() {
@@ -111,7 +115,8 @@ impl Scanner {
     }
 }
 
-/// Passes commands on to `to`, and fails at the first one that needs more than is `offered`.
+/// A writer that forwards commands to `to`, and fails at the first one that needs a feature not in
+/// `offered`.
 pub(super) struct Checked<W> {
     pub scanner: Scanner,
     pub offered: Features,

@@ -1,5 +1,5 @@
-//! Partial resynchronization: from the backlog, or else from the change stream, which outlasts a restart and a
-//! failover.
+//! Partial resynchronization. A replica resumes from the in-memory backlog if possible, or else
+//! from the change stream, which survives restarts and failovers.
 
 use std::io::{self, Write};
 
@@ -18,8 +18,8 @@ use super::snapshot::Counter;
 use crate::rdb_files::Pieces;
 use crate::server::Server;
 
-/// Answers `+CONTINUE`, and sends what the replica and the backlog both lack. Returns the offset of the replica;
-/// `None` if it needs a snapshot.
+/// Tries to resume a replica by replying `+CONTINUE` and sending any missing changes that precede
+/// the backlog. Returns the replica's offset, or `None` if it needs a snapshot.
 pub(super) fn resume(
     server: &Server,
     client: &Client,
@@ -57,10 +57,12 @@ pub(super) fn resume(
     Ok(Some(offset))
 }
 
-/// Makes the feed the end of the change stream, if there is one. On a full disk, the feed stays in memory.
+/// Attaches the feed to the end of the change stream, if there is one. If the disk is full, the
+/// feed stays in memory.
 ///
 /// # Errors
-/// If this node cannot write as the leader now. The replica then asks again, with the same offset.
+/// Fails if this node cannot currently write as the leader. The replica then retries with the same
+/// offset.
 fn join_stream(server: &Server) -> io::Result<()> {
     let data = &*server.data;
     let feed = &server.primary.feed;
@@ -68,7 +70,7 @@ fn join_stream(server: &Server) -> io::Result<()> {
         return Ok(());
     };
     let join = || -> CommandResult {
-        // Another replica may have come first.
+        // Check again under the lock, because another replica may have attached the feed first.
         if !feed.may_join() {
             return Ok(());
         }

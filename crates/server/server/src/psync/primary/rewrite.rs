@@ -1,12 +1,13 @@
-//! `BGREWRITEAOF`: writes the append-only files of a Redis, so that a copy of them restores the data.
+//! Implements `BGREWRITEAOF`, which writes Redis append-only files so that a copy of them can
+//! restore the data.
 //!
 //! ```text
 //!  a snapshot ─▶ the base        the feed ─▶ the file of later commands ─ it is too long ─▶ outdated
 //! ```
 //!
-//! With `appendonly no`, there is only the base, as in Redis. Otherwise the thread appends each committed
-//! change just after its reply. The store does not depend on these files, so the thread does not go on
-//! for ever: it marks them as outdated when it ends.
+//! With `appendonly no`, only the base file is written, as in Redis. Otherwise, a thread appends
+//! each committed change just after its reply. The store does not depend on these files, so the
+//! thread does not run forever, and it marks the files as outdated when it exits.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -24,7 +25,8 @@ use super::{TICK, upkeep};
 use crate::rdb_files::{AppendOnly, Appended, Choice, Dump, check_running, own_files, write_file};
 use crate::server::Server;
 
-/// The later commands may be as long as this, or as the base. A Redis would rewrite them then.
+/// Appending stops after this many bytes or the size of the base file, whichever is larger. Redis
+/// would start a new rewrite at that point.
 const APPENDED_LENGTH: u64 = 64 << 20;
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between appends while the base is written.
@@ -38,15 +40,15 @@ pub(crate) struct Rewrites {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// For `INFO`.
+/// The state of append-only file rewrites, as reported by `INFO`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Status {
     pub is_under_way: bool,
-    /// When the latest one began, by the monotonic clock.
+    /// When the latest rewrite began, on the monotonic clock.
     began: Duration,
     pub has_failed: bool,
     pub count: u64,
-    /// Duration of the last one in seconds.
+    /// Duration of the last rewrite, in seconds.
     pub seconds: Option<u64>,
 }
 
@@ -62,7 +64,8 @@ impl Rewrites {
         *self.status.lock()
     }
 
-    /// Called when the server stops, and no client can begin another one.
+    /// Waits for the rewrite thread to exit. Call this during shutdown, once no client can start
+    /// another rewrite.
     pub fn await_end(&self) {
         if let Some(thread) = self.thread.lock().take() {
             thread.join().expect("the thread does not panic");
@@ -70,10 +73,10 @@ impl Rewrites {
     }
 }
 
-/// Begins a rewrite.
+/// Starts rewriting the append-only files in the background.
 ///
 /// # Errors
-/// If one is under way, or this server cannot keep such files.
+/// Fails if a rewrite is already in progress, or if this server cannot write append-only files.
 pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
     if server.cluster.is_some() || !server.checkpoints.writes_files() {
         return Err(CommandError::text(
@@ -111,7 +114,7 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
     Ok(())
 }
 
-/// Whether a Redis with these settings would append to the files.
+/// Returns whether Redis would keep appending to the files under the current settings.
 fn appends(server: &Server) -> bool {
     Choice::of(&server.config.current(), server.config.sources()) != Choice::Rdb
 }
@@ -126,7 +129,8 @@ fn check_format(server: &Server) -> io::Result<()> {
 }
 
 fn run(server: &Server) {
-    // The files may be those that are being loaded.
+    // Wait for any load to finish, because it may be reading the files that are about to be
+    // replaced.
     while server.loading.is_active() {
         if server.data.shutdown().is_requested_within(TICK) {
             return;
@@ -148,7 +152,8 @@ fn run(server: &Server) {
         if outcome.is_err() && own_files::keeps_append_only(&server.config.current()) {
             mark_outdated(server);
         }
-        // Under the lock, as a `CONFIG SET appendonly yes` meanwhile cannot begin its own rewrite.
+        // Check the setting again under the lock, because a concurrent `CONFIG SET appendonly yes`
+        // cannot start its own rewrite while this one is running.
         let mut status = rewrites.status.lock();
         if !appends(server) {
             return end(&mut status, outcome.as_ref().copied());
@@ -176,7 +181,8 @@ fn rewrite(server: &Server) -> io::Result<()> {
     renewal.finish().map(drop)
 }
 
-/// Returns the file of later commands, and the length of the base.
+/// Writes the base file while capturing concurrent changes. Returns the incremental file and the
+/// length of the base.
 fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
     let config = server.config.current();
     let files = AppendOnly::of(&config);
@@ -203,7 +209,8 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
     Ok((later, base_length))
 }
 
-/// Appends up to `length` more bytes. Returns why it has ended.
+/// Appends changes to the incremental file until it has grown by more than `length` bytes or must
+/// stop for another reason. Returns why it stopped.
 fn follow(server: &Server, later: &mut Appended, length: u64) -> io::Error {
     let limit = later.length() + length;
     let mut synced = 0;
@@ -242,7 +249,8 @@ fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Resul
     if changes.is_empty() { Ok(()) } else { later.append(&changes) }
 }
 
-/// Makes a Redis refuse the files. If that is impossible, `INFO` and the metrics report a failure.
+/// Marks the files as outdated so that Redis refuses to load them. If marking fails, `INFO` and the
+/// metrics report a failure.
 fn mark_outdated(server: &Server) {
     if let Err(error) = AppendOnly::of(&server.config.current()).mark_outdated() {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");

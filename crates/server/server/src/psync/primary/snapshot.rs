@@ -16,15 +16,16 @@ use crate::psync::primary::state::Primary;
 use crate::rdb_files::{Dump, Pieces, Survey};
 use crate::server::build::random_id;
 
-/// Time between two signs of life while a snapshot is measured.
+/// Interval between heartbeats to the replica while a snapshot's size is being computed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Time for a refusal to reach the replica, before its connection is closed.
+/// Time allowed for an error reply to reach the replica before its connection is closed.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// The oldest format that keeps all data, or the one that the operator has chosen.
+/// Returns the oldest RDB format that preserves all data, or the format that the operator has
+/// configured.
 ///
 /// # Errors
-/// If the replica may not be able to load it. The replica has got the reason then.
+/// Fails if the replica might not be able to load that format, after sending it the reason.
 pub(super) fn format(
     data: &Data,
     announced: Announced,
@@ -79,7 +80,8 @@ fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> 
     Err(io::Error::other(text))
 }
 
-/// Returns the number of keys. The stream continues in `database`.
+/// Sends the snapshot to a replica and returns the number of keys. `database` is the one selected
+/// in the stream that follows.
 pub(super) fn send(
     primary: &Primary,
     client: &Client,
@@ -101,13 +103,14 @@ pub(super) fn send(
     let mark = random_id().map_err(io::Error::other)?;
     write!(to, "$EOF:{mark}\r\n")?;
     let written = dump.write_rdb(&mut *to, format, &settings)?;
-    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
+    // The replica detects the EOF marker only at the end of a read, so nothing may be sent after it
+    // until the replica acknowledges.
     primary.feed.end_snapshot(client.id(), Phase::Loading);
     to.write_all(mark.as_bytes())?;
     Ok(written.keys)
 }
 
-/// Counts bytes, and shows a replica by empty lines that the server is alive.
+/// A writer that counts and discards bytes, while sending the replica empty lines as heartbeats.
 pub(super) struct Counter<'r, W> {
     bytes: u64,
     replica: &'r mut W,

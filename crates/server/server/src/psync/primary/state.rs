@@ -14,9 +14,9 @@ use super::succession::Succession;
 pub(crate) struct Primary {
     /// The changes for the replicas that follow this server.
     pub feed: Arc<Feed>,
-    /// The thread that serves all of them, once one has come.
+    /// The maintenance thread shared by all replicas, which is started on first use.
     pub upkeep: Mutex<Option<JoinHandle<()>>>,
-    /// Has a clone for each snapshot that is being sent to a client.
+    /// Counts the snapshots being sent to clients. Each transfer holds a clone of this `Arc`.
     pub transfers: Arc<()>,
     pub syncs: Syncs,
     pub rewrites: Rewrites,
@@ -24,13 +24,13 @@ pub(crate) struct Primary {
     pub farewell: Farewell,
 }
 
-/// Counts the requests of replicas, for `INFO`.
+/// Counters of replica synchronization requests, as reported by `INFO`.
 #[derive(Default)]
 pub(crate) struct Syncs {
-    /// Those that needed a snapshot.
+    /// Number of full resynchronizations.
     pub full: AtomicU64,
     pub resumed: AtomicU64,
-    /// Those that named a position, and needed a snapshot anyway.
+    /// Number of requests for a partial resynchronization that needed a full one instead.
     pub not_resumed: AtomicU64,
 }
 

@@ -1,15 +1,17 @@
-//! A single server becomes a primary, or ceases to be one, and no replica needs a snapshot for that.
+//! Carries the replication position across role changes and restarts of a standalone server, so
+//! that replicas can resume without a snapshot.
 //!
 //! | event | the position comes from | and goes to |
 //! |---|---|---|
-//! | `REPLICAOF NO ONE` | the ledger of the replica | the feed |
-//! | a start without `replicaof` | the store | the feed |
-//! | `REPLICAOF host port` | the feed | the ledger |
-//! | a graceful shutdown | the feed | the store |
+//! | `REPLICAOF NO ONE` | the replica's offset tracker | the feed |
+//! | startup without `replicaof` | the store | the feed |
+//! | `REPLICAOF host port` | the feed | the offset tracker |
+//! | graceful shutdown | the feed | the store |
 //!
 //! # Invariant
-//! - A key that has expired here is a `DEL` of the feed before the feed names a position. Otherwise a Redis would
-//!   keep the key for ever, and this server would lack it if the next primary has extended its life.
+//! - Every key that has expired here appears as a `DEL` in the feed before the feed hands over its
+//!   position. Otherwise a Redis replica would keep the key forever, and this server would be
+//!   missing the key if the next primary extended its TTL.
 
 use std::io;
 use std::sync::Arc;
@@ -25,25 +27,27 @@ use crate::server::Server;
 
 #[derive(Default)]
 pub(crate) struct Succession {
-    /// Number of searches for expired keys that have not reached their end.
+    /// Number of scans for expired keys that have not finished.
     searches: AtomicUsize,
 }
 
 impl Succession {
-    /// Whether keys may have expired that the feed does not know of yet.
+    /// Returns whether there may be expired keys that have not been reported to the feed yet.
     pub fn is_searching(&self) -> bool {
         self.searches.load(Ordering::Acquire) > 0
     }
 }
 
-/// The work that remains once the expiry clock runs and the server has its threads.
+/// The remaining work of becoming a primary, to be completed once the expiry clock and the server's
+/// threads are running.
 #[must_use]
 pub(crate) struct Inheritance {
-    /// The keys before the clock ran, if any has a deadline.
+    /// A snapshot taken before the expiry clock started, or `None` if no key can expire.
     keys: Option<Snapshot>,
 }
 
-/// Continues the history in the store, and starts the expiry clock. Called before clients are served.
+/// Resumes the replication history persisted in the store, and starts the expiry clock. Must be
+/// called before clients are served.
 pub(crate) fn at_start(server: &Server) -> Option<Inheritance> {
     let inheritance = Position::stored(&server.data).map(|position| {
         let cursor = server.data.change_stream().and_then(|stream| stream.cursor().ok()?);
@@ -56,7 +60,8 @@ pub(crate) fn at_start(server: &Server) -> Option<Inheritance> {
     inheritance
 }
 
-/// Continues the history of a source. The expiry clock must still wait for that source.
+/// Takes over the source's replication history on promotion. The expiry clock must still be held
+/// back for that source.
 pub(crate) fn inherit(server: &Server, position: &Position) -> Inheritance {
     inherit_by(server, position, Resumption::FromBacklog)
 }
@@ -72,17 +77,18 @@ fn inherit_by(server: &Server, position: &Position, resumption: Resumption) -> I
     Inheritance { keys }
 }
 
-/// Continues only the offsets of a source. Its other replicas need a snapshot.
+/// Continues the source's offsets but not its history, so its other replicas will need a snapshot.
 pub(crate) fn renounce(server: &Server, position: &Position) -> Inheritance {
     server.primary.feed.abandon_relay(position.offset);
     Inheritance { keys: None }
 }
 
 impl Inheritance {
-    /// Removes the position from the store, and describes the keys that the running clock has expired.
+    /// Removes the persisted position, and replicates the deletion of the keys that expired when
+    /// the clock started running.
     ///
     /// # Errors
-    /// If there are too many threads.
+    /// Fails if a thread cannot be spawned.
     pub fn complete(self, server: &Arc<Server>) -> io::Result<()> {
         if let Err(error) = Position::remove(&server.data) {
             tracing::warn!(%error, "failed to remove an outdated replication offset");
@@ -97,7 +103,8 @@ impl Inheritance {
 fn find_expired(server: &Server, before: &Snapshot) {
     let databases = server.data.databases();
     for keyspace in databases.all().map(|database| databases.keyspace(database)) {
-        // After an error, a Redis that follows hides some keys, but keeps their memory.
+        // If the scan stops on an error, a Redis replica still hides the remaining expired keys but
+        // does not free their memory.
         for key in before.iter(keyspace).keys().map_while(Result::ok) {
             if server.data.shutdown().is_closing() {
                 return;
@@ -110,7 +117,8 @@ fn find_expired(server: &Server, before: &Snapshot) {
     server.primary.succession.searches.fetch_sub(1, Ordering::AcqRel);
 }
 
-/// The position of a primary whose clients no longer write. Stops the expiry clock.
+/// Stops the expiry clock and returns the final position of a primary whose clients can no longer
+/// write.
 pub(crate) fn last_position(server: &Server) -> Option<Position> {
     let Server { data, notifier, primary, .. } = server;
     if server.cluster.is_some() || !primary.feed.is_on() || primary.succession.is_searching() {
@@ -123,7 +131,7 @@ pub(crate) fn last_position(server: &Server) -> Option<Position> {
     primary.feed.position()
 }
 
-/// Stores the position of a primary. Called after the last write of its clients.
+/// Persists a primary's replication position. Must be called after the last client write.
 pub(crate) fn at_shutdown(server: &Server) {
     if server.replica.refuses_writes() {
         return;

@@ -1,5 +1,6 @@
-//! The thread that serves all replicas: it answers `WAIT`, sends `PING`, describes expiries, and disconnects
-//! replicas. It starts with the first replica, or the first wait for one.
+//! The replication maintenance thread, which answers `WAIT`, sends `PING`, replicates key
+//! expirations and disconnects failed replicas. It starts when the first replica connects or a
+//! client first waits for one.
 
 use std::io;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use super::{TICK, led_term};
 use crate::psync::primary::feed::{Feed, Wait};
 use crate::server::Server;
 
-/// Interval between checks of what sends no notification: commits, and further expired keys.
+/// Polling interval for events that send no notification, namely commits and further expired keys.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Starts the thread, unless it runs.
+/// Starts the maintenance thread if it is not already running.
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<()> {
     let mut thread = server.primary.upkeep.lock();
     if thread.is_none() {
@@ -54,11 +55,13 @@ fn run(server: &Server) {
     answer_waits(server, &mut waits);
 }
 
-/// Commits the messages of a stored feed. Those that arrive meanwhile share the next batch.
+/// Commits the queued messages of a stored feed. Messages that arrive during the commit go into the
+/// next batch.
 fn store_messages(data: &Data, feed: &Feed) {
     if feed.has_messages()
         && let Some(mut state) = feed.lock_queue(data)
-        // `SWAPDB` allows no other write of the stream's head.
+        // Wait while all keys are locked, because `SWAPDB` allows no concurrent write to the head
+        // of the change stream.
         && !state.locks().cover_all()
         && let Some(note) = feed.take_messages()
     {
@@ -69,7 +72,7 @@ fn store_messages(data: &Data, feed: &Feed) {
     }
 }
 
-/// Answers the clients whose wait is over, and removes them.
+/// Replies to the `WAIT` commands that have completed, and removes them from `waits`.
 fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
     let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
     let now = clock::monotonic();
@@ -79,7 +82,8 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
         if is_new {
             wait.offset = Some(server.primary.feed.changed_until());
         }
-        // After `REPLICAOF`, a snapshot may replace the writes, whatever a replica acknowledges.
+        // Report zero replicas after `REPLICAOF`, because a snapshot may overwrite the writes
+        // regardless of what was acknowledged.
         let is_demoted = server.replica.refuses_writes();
         let offset = wait.offset.filter(|_| !is_demoted);
         let count = offset.map(|offset| server.primary.feed.count_having(offset));
@@ -101,11 +105,12 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
     }
 }
 
-/// What is done several times a second. Times are those of the monotonic clock.
+/// The state of the periodic checks that run several times a second. Timestamps use the monotonic
+/// clock.
 struct Checks {
     last_check: Duration,
     last_ping: Duration,
-    /// Bytes of the backlog that count as memory of clients.
+    /// Bytes of the backlog that are currently charged as client memory.
     charged: usize,
 }
 
@@ -124,7 +129,8 @@ impl Checks {
         if was_on && !server.primary.feed.is_on() {
             server.notifier.switch();
         }
-        // The thread of such a replica may wait until the replica reads.
+        // Disconnect dropped replicas from here, because their sender threads may be blocked until
+        // the replica reads.
         for (client, why) in checked.dropped {
             if !client.flags().killed.load(Ordering::Relaxed) {
                 tracing::warn!(replica = client.origin().peer(), why, "replica dropped");

@@ -1,4 +1,5 @@
-//! What a cluster follows: a mark in its topology, which all nodes get.
+//! Records a cluster's replication source as a marker in the topology, which is distributed to all
+//! nodes.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::{Following, Source};
 use crate::proxy::replicated::SHARD;
 use crate::topology_settings;
 
-/// Number of attempts to change the mark. The node that follows and an operator may do so at once.
+/// Number of attempts to update the marker, which the replicating node and an operator may change
+/// concurrently.
 const ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -21,13 +23,14 @@ pub(super) struct ClusterMark {
     pub pace: Pace,
 }
 
-/// How the node that follows the source keeps up with it.
+/// How well the replicating node is keeping up with the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// No key may expire.
+    /// Replication is lagging, so no key may expire.
     Behind,
     CaughtUp,
-    /// After `REPLICAOF NO ONE`, until that node has applied its last commands.
+    /// `REPLICAOF NO ONE` has been sent, and the replicating node is still applying its last
+    /// commands.
     Ending,
 }
 
@@ -35,7 +38,8 @@ const WORDS: [(Pace, &str); 3] =
     [(Pace::Behind, "behind"), (Pace::CaughtUp, "caught-up"), (Pace::Ending, "ending")];
 
 impl ClusterMark {
-    /// `None` unless the cluster follows a source.
+    /// Reads the cluster's replication marker, or returns `None` if the cluster is not replicating
+    /// from a source.
     pub fn of(cluster: &Clustered) -> Option<ClusterMark> {
         ClusterMark::parse(&topology_settings::get(cluster, REPLICA_OF_SETTING)?)
     }
@@ -53,10 +57,11 @@ impl ClusterMark {
     }
 }
 
-/// Replaces the mark by what `change` makes of it. Blocks until this node knows the new one.
+/// Replaces the marker with the result of `change`, and blocks until the update is visible on this
+/// node.
 ///
 /// # Errors
-/// That of `change`, or if the cluster has no majority.
+/// Fails if `change` fails or the cluster has no quorum.
 pub(super) fn update(
     cluster: &Clustered,
     change: impl Fn(Option<ClusterMark>) -> Result<Option<ClusterMark>, CommandError>,
@@ -74,12 +79,13 @@ pub(super) fn update(
     outcome
 }
 
-/// Whether this node has the lease of shard 1 in this term. No other node follows the source then.
+/// Returns whether this node holds the lease of shard 1 in `term`, which guarantees that no other
+/// node is replicating from the source.
 pub(super) fn leads(cluster: &Clustered, term: Option<Term>) -> bool {
     cluster.shards.of(SHARD).lease().is_some_and(|lease| Some(lease.term) == term)
 }
 
-/// Whether the cluster still follows this source by way of this node.
+/// Returns whether the cluster is still replicating from this source through this node.
 pub(super) fn is_followed(cluster: &Clustered, following: &Following) -> bool {
     let is_wanted =
         |mark: ClusterMark| mark.source == following.source && mark.pace != Pace::Ending;

@@ -1,4 +1,5 @@
-//! Finds the masters of a source: the Redis itself, the master that a Sentinel names, or those of a cluster.
+//! Finds the masters to replicate from: the source itself, the master named by a Sentinel, or all
+//! masters of a Redis Cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,24 +14,26 @@ use super::transport::{self, Transport};
 use super::{Source, link};
 use crate::psync::position::Position;
 
-/// Longest wait for an answer.
+/// Maximum time to wait for a reply during discovery.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of an answer, in bytes.
 const MAX_ANSWER: u64 = 16 << 20;
-/// Maximum number of masters. Each has a thread.
+/// Maximum number of masters, each of which needs its own thread.
 const MAX_MASTERS: usize = 256;
-/// Maximum number of addresses that are kept besides that of the source.
+/// Maximum number of fallback addresses to remember, in addition to the source.
 const MAX_CONTACTS: usize = 8;
 
-/// The addresses of masters, by their slots as `CLUSTER NODES` shows them. A master outside a cluster has none.
+/// Master addresses, keyed by their slot ranges in `CLUSTER NODES` format. The key is empty for a
+/// master outside a cluster.
 pub(super) type Masters = BTreeMap<String, Source>;
 
 pub(super) struct Discovery {
-    /// The master that the Sentinels are asked for. `None` until one of them has named its only master.
+    /// The master name to ask the Sentinels for. Unless it was configured, this is `None` until a
+    /// Sentinel has reported its only master.
     name: Option<String>,
-    /// The address that the operator has named.
+    /// The source address that the operator configured.
     source: Source,
-    /// Other Sentinels or nodes. The one that has answered last is the first.
+    /// The Sentinels or cluster nodes to query, starting with the one that answered most recently.
     contacts: Vec<Source>,
     /// Whether the masters can change.
     pub has_failover: bool,
@@ -49,15 +52,16 @@ impl Discovery {
         Discovery { name: name.map(str::to_owned), source, contacts, has_failover: false }
     }
 
-    /// Asks one contact. After a failure, the next call asks another one.
+    /// Queries one contact for the current masters. After a failure, the next call tries a
+    /// different contact.
     ///
     /// # Errors
-    /// Why the contact names no masters.
+    /// Returns the reason if the contact did not report any masters.
     pub fn masters(&mut self, config: &Config) -> Result<Masters, Failure> {
         self.masters_by(Contact::open(&self.contacts[0], config), config)
     }
 
-    /// As [`masters`](Discovery::masters), after the attempt to connect.
+    /// Like [`masters`](Discovery::masters), but takes the result of an earlier connection attempt.
     pub fn masters_by(
         &mut self,
         contact: Result<Contact, Failure>,
@@ -88,7 +92,7 @@ impl Discovery {
         Ok(masters)
     }
 
-    /// The master, and the other Sentinels.
+    /// Queries a Sentinel for its master and for the other Sentinels.
     fn of_sentinel(
         &mut self,
         contact: &mut Contact,
@@ -113,7 +117,8 @@ impl Discovery {
     }
 }
 
-/// Whether the server at this address answers, and is one of ours or was promoted from the history of `own`.
+/// Returns whether the server at `address` responds, and either runs Aryavarth or was promoted from
+/// the replication history of `own`.
 pub(super) fn is_successor(address: &Source, config: &Config, own: Option<Position>) -> bool {
     let info = Contact::open(address, config).and_then(|mut contact| contact.info(config));
     info.is_ok_and(|info| {
@@ -132,7 +137,8 @@ impl Contact {
         Contact { connection: Connection::new(stream).with_max_reply(MAX_ANSWER), host }
     }
 
-    /// The reply to `INFO`. Empty if the user may only replicate.
+    /// Logs in and returns the reply to `INFO`, which is empty if the user is only permitted to
+    /// replicate.
     fn info(&mut self, config: &Config) -> Result<Info, Failure> {
         // A Sentinel may need no password, although its master does.
         let login = link::login(config).map(|login| self.connection.ask(&login)).transpose()?;
@@ -156,7 +162,7 @@ impl Contact {
         }
     }
 
-    /// The masters, and all nodes.
+    /// Queries a Redis Cluster node for the masters and for the addresses of all nodes.
     fn masters_of_cluster(&mut self) -> Result<(Masters, Vec<Source>), Failure> {
         let reply = self.connection.ask(&cmd("CLUSTER").arg("SLOTS"))?;
         if let Value::Error(error) = &reply {
@@ -171,7 +177,8 @@ impl Contact {
         Ok((by_slots(ranges).map_err(|why| Failure::Broken(why.to_owned()))?, nodes))
     }
 
-    /// `None` if the host cannot be shown in `INFO`. A node that names none has that of the contact.
+    /// Converts a node's address, using the contact's host if the node reports none. Returns `None`
+    /// if the host contains characters that cannot appear in `INFO`.
     fn address(&self, node: &NodeAddress) -> Option<Source> {
         let host = if node.host.is_empty() { &self.host } else { &node.host };
         let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
@@ -179,7 +186,7 @@ impl Contact {
     }
 }
 
-/// The masters of these ranges of slots.
+/// Groups slot ranges by master, checking that every slot has exactly one.
 fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str> {
     ranges.sort_by_key(|(first, ..)| *first);
     let mut masters: Vec<(Source, Vec<String>)> = Vec::new();

@@ -1,14 +1,15 @@
-//! Stops keys from expiring while this server is behind its source.
+//! Prevents keys from expiring while this server lags behind its replication source.
 //!
-//! The source may have extended a lifetime with a command that has not arrived yet. A key that expired
-//! here meanwhile would be lost. So the expiry clock stands still during a snapshot, without a
-//! connection, and while the stream has a backlog. Otherwise it runs an hour behind, for the delays that
-//! this server cannot see. The source sends `DEL` for the keys that expire.
+//! The source may have extended a key's TTL with a command that has not arrived yet, and the key
+//! would be lost if it expired here first. The expiry clock is therefore frozen during a snapshot,
+//! while disconnected, and while the stream has a backlog. Otherwise it runs an hour late, to allow
+//! for delays that this server cannot detect. The source sends `DEL` for the keys that really
+//! expire.
 //!
-//! After a restart with a stored offset, the clock shows no time until the server has caught up.
+//! After a restart with a stored offset, the clock is not started until the server has caught up.
 //!
-//! That clock governs removal, and what the commands of the source see. Clients read by the running
-//! clock (`ReadClock`), so they see no key after its deadline.
+//! The expiry clock governs only the removal of keys and what the source's commands see. Clients
+//! read using the current time (`ReadClock`), so they never see a key after its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,36 +19,37 @@ use aryavarth_keyspace::Data;
 
 use super::{Following, Master};
 
-/// Milliseconds without a backlog after which the clock runs.
+/// Milliseconds without a backlog after which the expiry clock may advance.
 const CAUGHT_UP_AFTER: u64 = 1_000;
-/// Milliseconds by which the clock stays behind. It must run, as it also removes the old entries of the
-/// change stream.
+/// Milliseconds by which a replica's expiry clock lags real time. The clock cannot simply stay
+/// frozen, because it also expires old change stream entries.
 const MARGIN: u64 = 3_600_000;
-/// The clock counts as stopped after this many milliseconds without progress.
+/// The expiry clock is considered stopped after this many milliseconds without progress.
 const STOPPED_AT: u64 = 10_000;
-/// The clock is further ahead only after a node of the cluster had a wrong time.
+/// Maximum time to wait for real time to catch up with the expiry clock. The clock can be further
+/// ahead only if a cluster node had the wrong time.
 const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
-/// Finds out whether one connection to a master has a backlog.
+/// Detects whether the connection to one master has a backlog of unread commands.
 pub(super) struct Pace {
     data: Arc<Data>,
-    /// Since when each read has found all that had arrived.
+    /// The time since which every read has drained the socket, or `None` after a backlog was seen.
     drained_since: Option<UnixMillis>,
 }
 
-/// Stops the clock.
+/// Freezes the expiry clock at its current time.
 pub(super) fn hold(data: &Data) {
     data.expiry_clock().set_hold(Some(data.now()));
 }
 
-/// Waits while the clock is ahead, as it can be for two seconds after a crash. Otherwise a key would expire here
-/// before the source extends its life.
+/// Waits while the expiry clock is ahead of real time, which it can be for two seconds after a
+/// crash. Otherwise a key could expire here before the source extends its TTL.
 pub(super) fn await_present(data: &Data, following: &Following) {
     let ahead = data.now().0.saturating_sub(data.expiry_clock().running().0);
     following.end.pause(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
-/// Lets the clock advance as far as the slowest master allows.
+/// Lets the expiry clock advance as far as the slowest master allows.
 pub(super) fn advance(data: &Data, following: &Following) {
     let slowest = following.least(|master| master.caught_up_to);
     data.expiry_clock().set_hold(slowest.max(Some(data.now())));
@@ -56,25 +58,26 @@ pub(super) fn advance(data: &Data, following: &Following) {
     }
 }
 
-/// Advances the clock of a node while another node keeps up with the source.
+/// Advances this node's expiry clock while another node is keeping up with the source.
 pub(super) fn advance_behind_others(data: &Data) {
     let behind = UnixMillis(data.expiry_clock().running().0.saturating_sub(MARGIN));
     data.expiry_clock().set_hold(Some(behind.max(data.now())));
 }
 
-/// Whether this server keeps up with all masters.
+/// Returns whether this server is keeping up with all masters.
 pub(super) fn has_caught_up(data: &Data, following: &Following) -> bool {
     let slowest = following.least(|master| master.caught_up_to).unwrap_or_default();
     data.expiry_clock().running().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
-/// Lets the clock run, as no more commands follow.
+/// Lets the expiry clock run freely, because no more commands will arrive from the source.
 pub(super) fn release(data: &Data) {
     data.expiry_clock().set_hold(None);
     start(data);
 }
 
-/// Starts the clock of a single server that has resumed its stream. A cluster sets its own.
+/// Starts the expiry clock of a standalone server that has resumed its stream. A cluster manages
+/// its own clock.
 fn start(data: &Data) {
     if data.cluster().is_none() {
         data.expiry_clock().set(0);
@@ -86,12 +89,12 @@ impl Pace {
         Pace { data, drained_since: None }
     }
 
-    /// Records that more bytes have arrived than one read takes.
+    /// Records that more bytes have arrived than fit in one read.
     pub fn note_backlog(&mut self) {
         self.drained_since = None;
     }
 
-    /// Records that all commands that have arrived are applied.
+    /// Records that all commands received so far have been applied.
     pub fn note_applied(&mut self, master: &Master) {
         let now = self.data.expiry_clock().running();
         if now.0.saturating_sub(self.drained_since.get_or_insert(now).0) >= CAUGHT_UP_AFTER {

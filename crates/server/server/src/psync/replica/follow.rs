@@ -1,6 +1,8 @@
-//! Connects to a master, and loads its snapshot unless it continues the `stream` where the data is.
+//! Connects to a master and loads its snapshot, unless the master can resume the `stream` from this
+//! server's position.
 //!
-//! If this server has refused a command, its data differs from that of the source, and only a new snapshot helps.
+//! If this server has rejected a command, its data has diverged from the source, and only a new
+//! snapshot can repair it.
 
 use std::io;
 use std::sync::Arc;
@@ -30,22 +32,23 @@ use crate::server::Server;
 /// Time between two attempts to connect.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
-/// Why a connection has ended.
+/// The reason why replication from a master was interrupted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The next connection goes on.
+    /// The connection failed, and the next one can resume where it left off.
     #[error("{0}")]
     Broken(String),
     /// The data here differs from that of the source, so the next connection needs a snapshot.
     #[error("{0}")]
     Differs(String),
-    /// This server cannot write now. It has applied nothing after the command that it has refused.
+    /// This server cannot currently write. Nothing after the rejected command has been applied.
     #[error("its commands were not applied: {0}")]
     Unable(String),
-    /// The disk or the index has no room for the snapshot beside the old data. Alone, it needs about this much.
+    /// The disk or the index cannot hold the snapshot alongside the old data. `needed` estimates
+    /// the size of the snapshot alone.
     #[error("disk or index full: its snapshot needs about {} bytes and {} entries", needed.bytes, needed.records)]
     NoRoom { needed: Needed },
-    /// New snapshots are needed, although nothing was refused.
+    /// New snapshots are needed even though no command was rejected.
     #[error("{0}")]
     Outdated(&'static str),
 }
@@ -79,35 +82,37 @@ impl From<CommandsError> for Failure {
     fn from(error: CommandsError) -> Failure {
         match error {
             CommandsError::Io(error) => error.into(),
-            // The rest of the command comes again.
+            // Treat a truncated command as a broken connection, because the source resends it on
+            // resumption.
             CommandsError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
             error => Failure::Differs(format!("its stream cannot be read: {error}")),
         }
     }
 }
 
-/// Whether an error says that the disk is full.
+/// Returns whether an error reply indicates a full disk.
 pub(super) fn is_disk_full(error: &str) -> bool {
     ErrorKind::of_cause(error) == ErrorKind::DiskFull
 }
 
-/// Whether an error says that the disk or the index is full. A source is never refused for `maxmemory`.
+/// Returns whether an error reply indicates a full disk or index. `OOM` cannot refer to
+/// `maxmemory`, which does not apply to replicated commands.
 pub(super) fn lacks_room(error: &str) -> bool {
     is_disk_full(error) || ErrorKind::of_cause(error) == ErrorKind::OutOfMemory
 }
 
-/// Follows one master.
+/// Replicates from a single master, reconnecting when necessary.
 pub(super) struct Follower<'r> {
     round: &'r Round<'r>,
     master: &'r Arc<Master>,
-    /// The number of the master in its round, from 0.
+    /// The zero-based index of this master among those being replicated.
     number: usize,
     has_had_snapshot: bool,
-    /// The place in the stream up to which all is applied.
+    /// The position up to which the stream has been fully applied.
     position: Option<Position>,
 }
 
-/// The duty of the node that follows a source.
+/// The permission to write to all shards, held by the node that replicates from the source.
 struct AsReplica<'r> {
     server: &'r Server,
     master: &'r Master,
@@ -127,13 +132,14 @@ impl Duty for AsReplica<'_> {
     }
 }
 
-/// Checks the outcome of a flush. Fails if a command was refused, unless the operator skips such commands.
+/// Checks the outcome of a flush. Fails if a command was rejected, unless `skip-unreadable` allows
+/// skipping it.
 pub(super) fn check_flush(
     config: &LiveConfig,
     outcome: io::Result<Vec<Refused>>,
 ) -> Result<(), Failure> {
     let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
-    // The first refusal counts, as it causes the later ones.
+    // Report the first rejection, because it is the cause of the later ones.
     for refused in outcome.map_err(unknown)? {
         match ErrorKind::of_cause(&refused.error) {
             _ if refused.is_lasting() => check(config, &[refused])?,
@@ -163,10 +169,10 @@ impl<'r> Follower<'r> {
         Follower { round, master, number, has_had_snapshot: false, position }
     }
 
-    /// Follows the master until the thread must end.
+    /// Replicates from the master until the thread is told to stop.
     ///
     /// # Errors
-    /// Why another round is needed.
+    /// Returns the reason if replication must be restarted for all masters.
     pub fn run(mut self) -> Result<(), Failure> {
         loop {
             let outcome = self.connect();
@@ -177,7 +183,7 @@ impl<'r> Follower<'r> {
             }
             match outcome {
                 _ if self.master.end.is_given() => return Ok(()),
-                // The end of the round discards what is staged.
+                // A failure during loading ends the whole round, which discards the staged data.
                 Err(error) if self.round.is_loading() => return Err(error),
                 Err(Failure::Broken(error)) => {
                     let source = self.master.address();
@@ -228,7 +234,8 @@ impl<'r> Follower<'r> {
         }
     }
 
-    /// The failure if the next attempt needs a snapshot. Such attempts must be rare, to spare the source.
+    /// Reclassifies a failure for the case where the next attempt needs a full snapshot. Such
+    /// attempts must be infrequent, to limit the load on the source.
     fn without_resumption(&self, failure: Failure) -> Failure {
         match failure {
             Failure::NoRoom { .. } if self.round.ledger().is_some() => failure,
@@ -237,7 +244,7 @@ impl<'r> Follower<'r> {
         }
     }
 
-    /// Receives the snapshot that begins at `position`, and then replaces the data by it.
+    /// Receives the snapshot taken at `position`, then replaces the dataset with it.
     fn load(&mut self, input: &mut Input, position: Position) -> Result<Position, Failure> {
         let server = self.round.server;
         let master = self.master;
@@ -254,13 +261,15 @@ impl<'r> Follower<'r> {
         if let Some(ledger) = self.round.ledger() {
             ledger.expect_snapshot(&server.data, position.clone());
         }
-        // The replacement goes on if the master has left.
+        // Heartbeat errors are ignored, so the replacement continues even if the master has
+        // disconnected.
         self.round.end_snapshot(master, || _ = input.get_mut().send_beat())?;
         self.begin_at(&position);
         Ok(position)
     }
 
-    /// Goes on where the data is. The master has a new `id` after a failover or a restart.
+    /// Resumes replication at the dataset's current position. The master may report a new `id`
+    /// after a failover or a restart.
     fn resume(&self, id: Option<String>) -> Result<Position, Failure> {
         let never_began = || Failure::Broken("it continues a stream that never began".to_owned());
         let mut position = self.position.clone().ok_or_else(never_began)?;
@@ -281,7 +290,8 @@ impl<'r> Follower<'r> {
         Ok(position)
     }
 
-    /// Records where the data is, for restarts and for the replicas of this server.
+    /// Records the dataset's replication position, for use after a restart and by this server's own
+    /// replicas.
     fn begin_at(&self, position: &Position) {
         let server = self.round.server;
         if let Some(ledger) = self.round.ledger() {

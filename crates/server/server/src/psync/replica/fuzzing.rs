@@ -1,4 +1,4 @@
-//! A source whose answers a fuzzer chooses.
+//! A fake replication source whose responses are chosen by a fuzzer.
 
 use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::link::{Answer, Conversation, Link};
 use super::{Master, Source};
 use crate::rdb_files::commands_for;
 
-/// Answers in short pieces, whatever it is asked.
+/// A transport that ignores all requests and plays back fixed bytes in short chunks.
 struct Recorded(Cursor<Vec<u8>>);
 
 impl Read for Recorded {
@@ -37,7 +37,7 @@ fn source() -> Source {
     Source { host: "source".to_owned(), port: 6379 }
 }
 
-/// The number of masters that a source with these answers names.
+/// Runs discovery against a source that sends `answers`, and returns the number of masters found.
 pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let contact = Contact::over(stream, source().host);
@@ -45,7 +45,8 @@ pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
     masters.map_or(0, |masters| masters.len())
 }
 
-/// The commands of the snapshot and of the stream of a master, and their number.
+/// Parses `answers` as a master's snapshot and stream. Returns the resulting encoded commands and
+/// their count.
 pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
@@ -71,7 +72,7 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
     while let Ok(read @ 1..) = commands.read(&mut packed) {
         count += read;
     }
-    // As after a broken connection.
+    // Request the stream again, as a replica does after a broken connection.
     let position = ("id", commands.offset());
     let _ = input.request_stream(Some(position));
     Some((packed, count))

@@ -1,7 +1,8 @@
-//! Asks a Redis for the definitions of its search indexes, if their encoding in its snapshot is unknown.
+//! Queries Redis for its search index definitions when their encoding in its snapshot is not
+//! recognized.
 //!
-//! The answers are newer than the snapshot. That does no harm, as the commands for indexes in the stream can
-//! be applied twice.
+//! The replies are newer than the snapshot. This is harmless, because the index commands in the
+//! replication stream are idempotent.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,12 @@ use super::{Source, link, transport};
 /// Maximum length of an answer, in bytes.
 const MAX_ANSWER: u64 = 16 << 20;
 
-/// The definition of each index of a master, or why it cannot be created here. `words` are the strings in the
-/// snapshot's data on indexes. No command lists aliases, but they are among these.
+/// Returns the definition of each of a master's indexes, or the reason why it cannot be created
+/// here. No command lists aliases, so they are found by probing `words`, the strings in the
+/// snapshot's index data.
 ///
 /// # Errors
-/// If the master does not answer.
+/// Fails if the master does not respond.
 pub(super) fn ask(
     master: &Source,
     config: &Config,
@@ -40,7 +42,7 @@ pub(super) fn ask(
             let words = OwnedRequest::of(index.words.iter().map(Vec::as_slice));
             Definition::new(&name, words).map_err(|error| error.to_string())
         });
-        // It may have been dropped meanwhile.
+        // Ignore a failure if the index has been dropped since it was listed.
         if definition.is_ok() || SearchIndex::names(&ask(&cmd("FT._LIST"))?).contains(&name) {
             let named = |why| format!("the search index \"{}\": {why}", name.escape_ascii());
             definitions.push(definition.map_err(named));

@@ -1,5 +1,12 @@
-//! The position of a single server in the stream of its source. Each batch of the write path gets it as
-//! its last record, so the writes and their offset are committed and recovered together.
+//! Tracks a standalone server's position in its source's replication stream.
+//!
+//! To resume after a crash, a replica must know exactly which commands it has applied. Each write
+//! batch therefore carries the position as its last record, so that the writes and their offset are
+//! committed and recovered atomically.
+//!
+//! The stream is applied in units, each of which is a command or a transaction. The replication
+//! thread announces the offset at which each unit ends, and precedes the unit with an empty request
+//! so that the worker can see where it begins.
 //!
 //! ```text
 //!  follower   expects 120, 164       sends  *0 SET a 1  *0 INCR n
@@ -7,12 +14,11 @@
 //!  queue      batch:  a │ n │ position 164
 //! ```
 //!
-//! A unit is a command or a transaction. An empty request precedes each one.
-//!
 //! # Invariants
-//! - The position passes a unit while the queue is locked, after its effects have joined the open batch.
-//! - The position never passes a unit that has failed. The later writes of the stream are refused.
-//! - A batch that changes keys outside of these steps makes the position [`Fit::Begun`].
+//! - The position advances past a unit while the queue is locked, after the unit's effects have
+//!   been added to the open batch.
+//! - The position never advances past a failed unit, and later writes from the stream are rejected.
+//! - A batch that changes keys outside these steps downgrades the position to [`Fit::Begun`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,9 +38,11 @@ use parking_lot::Mutex;
 use crate::psync::position::{Fit, Position};
 use crate::rdb_files::is_lasting;
 
-/// The empty request before each unit. A source cannot send one, and it has no reply.
+/// The empty request that precedes each replicated command or transaction. A source cannot send
+/// one, and it gets no reply.
 pub(super) const MARKER: &[u8] = b"*0\r\n";
-/// A longer batch gets no position, as the store accepts a very long value only at the end of a batch.
+/// Batches of at least this many bytes get no position record, because the store accepts a very
+/// large value only at the end of a batch.
 const LONGEST_BATCH: u64 = MAX_SEGMENT_SIZE / 2;
 
 const STOPPED: CommandError =
@@ -42,26 +50,27 @@ const STOPPED: CommandError =
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// Whether there is a position, or will be one after a snapshot.
+    /// Whether a position is being tracked, or will be once a snapshot has loaded.
     is_on: AtomicBool,
-    /// Whether a unit has failed since the stream began.
+    /// Whether a replicated command or transaction has failed since the stream began.
     is_stopped: AtomicBool,
     entries: Mutex<Entries>,
 }
 
 #[derive(Default)]
 struct Entries {
-    /// The position of the data, with the open batch.
+    /// The dataset's position, including the writes in the open batch.
     position: Option<Position>,
-    /// The position without the open batch. A refusal of that batch goes back to it.
+    /// The position excluding the open batch, which is restored if that batch is rejected.
     accepted: Option<Position>,
     /// The position of the batch that is being proposed.
     stamped: Option<Position>,
-    /// Whether no batch has had a position since it was set from outside.
+    /// Whether the position was set explicitly and has not been written with any batch since.
     is_unstored: bool,
-    /// The positions after the units that were sent, and have not begun.
+    /// The end positions of the commands and transactions that have been sent to the worker but
+    /// have not started.
     expected: VecDeque<Position>,
-    /// The position after the unit that has begun last.
+    /// The end position of the most recently started command or transaction.
     running: Option<Position>,
     /// The position of a snapshot whose replacement is about to be committed.
     of_snapshot: Option<Position>,
@@ -69,13 +78,13 @@ struct Entries {
     has_effects: bool,
 }
 
-/// The side of the thread that follows the source.
+/// Methods called by the thread that reads from the source.
 impl Ledger {
     pub fn position(&self) -> Option<Position> {
         self.entries.lock().position.clone()
     }
 
-    /// Sets the position of the data. No unit may be on its way.
+    /// Sets the dataset's position. No replicated command may be in flight.
     pub fn begin(&self, data: &Data, position: Position) {
         if self.switch_on(data) {
             let mut entries = self.entries.lock();
@@ -85,7 +94,8 @@ impl Ledger {
         }
     }
 
-    /// The batch that commits a replacement gets this position. Without this call it gets none.
+    /// Sets the position to store with the batch that commits a dataset replacement. Without this
+    /// call, that batch has no position.
     pub fn expect_snapshot(&self, data: &Data, position: Position) {
         if self.switch_on(data) {
             self.entries.lock().of_snapshot = Some(position.at_best(Fit::Begun));
@@ -102,12 +112,12 @@ impl Ledger {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Announces the next unit by the position after it.
+    /// Registers the end position of the next command or transaction.
     pub fn expect(&self, position: &Position) {
         self.entries.lock().expected.push_back(position.clone());
     }
 
-    /// Records that all units up to `position` have succeeded.
+    /// Records that all commands up to `position` have succeeded.
     pub fn note_success(&self, position: &Position) {
         let mut entries = self.entries.lock();
         if entries.position.as_ref().is_some_and(|known| known.offset < position.offset) {
@@ -122,21 +132,24 @@ impl Ledger {
         self.entries.lock().worsen(Fit::Diverged);
     }
 
-    /// Forgets the units and the snapshot of a connection. None of its commands may still run.
+    /// Clears the pending positions of a closed connection. None of its commands may still be
+    /// running.
     pub fn end_connection(&self) {
         let mut entries = self.entries.lock();
         (entries.expected, entries.running, entries.of_snapshot) = Default::default();
         self.is_stopped.store(false, Ordering::Relaxed);
     }
 
-    /// Whether the store lacks more of the position than its last commands without writes.
+    /// Returns whether the persisted position is out of date, not counting trailing commands that
+    /// wrote nothing.
     pub fn is_store_outdated(&self) -> bool {
         let entries = self.entries.lock();
         let fit = |position: &Option<Position>| position.as_ref().map(|it| it.fit);
         entries.is_unstored || fit(&entries.position) != fit(&entries.accepted)
     }
 
-    /// Writes the position, unless the last batch has it. A failure leaves an older one in the store.
+    /// Persists the position unless the last batch already contains it. On failure, the store keeps
+    /// an older position.
     pub fn store(&self, data: &Data) {
         let entries = self.entries.lock();
         let is_stored = !entries.is_unstored && entries.position == entries.accepted;
@@ -147,33 +160,36 @@ impl Ledger {
         }
     }
 
-    /// Ends the positions of batches. Returns the last one.
+    /// Stops adding positions to batches, and returns the final position.
     pub fn end(&self) -> Option<Position> {
         self.is_on.store(false, Ordering::Relaxed);
         std::mem::take(&mut *self.entries.lock()).position
     }
 }
 
-/// The side of the commands that this server sends to itself.
+/// Methods called while the server executes the replicated commands.
 impl Ledger {
-    /// Called for a [`MARKER`]. The unit before it has ended.
+    /// Handles a [`MARKER`], which ends the previous command or transaction and starts the next.
     pub fn begin_unit(&self) {
         let mut entries = self.entries.lock();
         self.advance(&mut entries);
         entries.running = entries.expected.pop_front();
     }
 
-    /// Called when a unit has added its effects to the open batch of `queue`.
+    /// Advances the position after a replicated command has added its effects to the open batch of
+    /// `queue`.
     pub fn note_run(&self, queue: &State) {
         let mut entries = self.entries.lock();
         entries.has_effects |= queue.gathered().0 > 0;
         self.pass_writer(&mut entries);
     }
 
-    /// Called before a unit that has run on another thread proposes its batch to `queue`.
+    /// Advances the position for a command that ran on another thread. Call this before it proposes
+    /// its batch to `queue`.
     pub fn note_commit(&self, queue: &mut State) {
         if self.is_on.load(Ordering::Relaxed) {
-            // The open batch lacks the unit. If the log refuses it, its own writers get the error.
+            // Propose the open batch first, because it does not contain this command. If the log
+            // rejects that batch, its own writers get the error.
             let _ = queue.make_room();
             let mut entries = self.entries.lock();
             entries.has_effects = true;
@@ -181,7 +197,8 @@ impl Ledger {
         }
     }
 
-    /// Called for an error reply. `skip-unreadable` lets the stream go on without the command.
+    /// Records an error reply, which stops the stream unless `skip-unreadable` allows the command
+    /// to be skipped.
     pub fn note_error(&self, config: &LiveConfig, error: ErrorKind) {
         let is_skipped = config.current().skip_unreadable == Switch::Yes && is_lasting(error);
         if !is_skipped && self.entries.lock().running.is_some() {
@@ -189,17 +206,20 @@ impl Ledger {
         }
     }
 
+    /// Checks that replicated commands may still write.
+    ///
     /// # Errors
-    /// If a unit has failed. A later write would make the position useless.
+    /// Fails if an earlier command has failed, because a later write would invalidate the position.
     pub fn check_writable(&self) -> CommandResult {
         if self.is_stopped.load(Ordering::Relaxed) { Err(STOPPED) } else { Ok(()) }
     }
 
-    /// Called before a change that is in no batch and cannot be repeated, as `SWAPDB`. After a crash before the
-    /// end of its unit, the server needs a snapshot. The caller must have locked all keys.
+    /// Prepares for a change that is neither part of a batch nor idempotent, such as `SWAPDB`. If
+    /// the server crashes before the command or its transaction finishes, it will need a new
+    /// snapshot. The caller must have locked all keys.
     ///
     /// # Errors
-    /// If the store takes no writes.
+    /// Fails if the store is not accepting writes.
     pub fn prepare_unlogged_change(&self, data: &Data) -> CommandResult {
         let Some(before) = self.position() else { return Ok(()) };
         self.diverge();
@@ -277,7 +297,8 @@ fn commits_replacement(operation: Operation<'_>) -> bool {
     operation.key == REPLACEMENT && Phase::of_mark(value) == Some(Phase::Removing)
 }
 
-/// Elements become visible only with their root, or by a unit.
+/// Returns whether an operation changes visible keys. Collection elements do not count, because
+/// they become visible only with their root record or through a tracked command.
 fn changes_keys(Operation { keyspace, .. }: Operation<'_>) -> bool {
     ![ELEMENTS.number, CHANGES.number].contains(&keyspace) && !is_staged(keyspace)
 }

@@ -1,4 +1,4 @@
-//! The connection to a master, as a replica of Redis has it.
+//! The replica's side of a Redis replication connection.
 //!
 //! ```text
 //!  PING, AUTH, REPLCONF …    ─▶
@@ -23,21 +23,22 @@ use super::follow::Failure;
 use super::transport::{self, Transport};
 use super::{LinkState, Master};
 
-/// Interval between signs of life.
+/// Interval between heartbeats to the master.
 const BEAT: Duration = Duration::from_secs(1);
-/// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
+/// Socket read timeout, after which the link sends any due heartbeat and advances the expiry clock.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
-/// After this time without a byte, the expiry clock stops: the network may hold back commands.
+/// The expiry clock stops after this long without data, because the network may be delaying
+/// commands.
 const LONGEST_SILENCE: Duration = Duration::from_secs(60);
 const BUFFER: usize = 256 << 10;
 
-/// What the link sends each second.
+/// The kind of heartbeat that the link sends every second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Beat {
     Nothing,
-    /// An empty line, while the snapshot is loaded.
+    /// An empty line, sent while the snapshot is being loaded.
     Line,
-    /// The number of bytes of the stream that were applied.
+    /// `REPLCONF ACK` with the offset up to which the stream has been applied.
     Offset(u64),
 }
 
@@ -53,21 +54,21 @@ pub(super) struct Link {
     last_beat: Duration,
     beat: Beat,
     pace: Pace,
-    /// Whether all that was read is applied.
+    /// Whether everything read from the socket has been applied.
     is_applied: bool,
 }
 
-/// What the source sends after `PSYNC`.
+/// The source's response to `PSYNC`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// A snapshot, and then the stream from `offset` on.
+    /// Full resynchronization: a snapshot, followed by the stream from `offset` on.
     Snapshot { id: String, offset: u64 },
-    /// The rest of the stream. The source may have a new id.
+    /// Partial resynchronization: the stream continues, possibly under a new replication ID.
     Rest { id: Option<String> },
 }
 
 impl Link {
-    /// Connects and logs in.
+    /// Connects to a master and performs the replication handshake.
     pub fn open(
         master: &Arc<Master>,
         config: &Config,
@@ -78,13 +79,13 @@ impl Link {
         let keep = |socket| master.status.lock().socket = Some(socket);
         let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
         if master.end.is_given() {
-            // The signal may have come before there was a socket to shut down.
+            // The stop signal may have arrived before there was a socket to shut down.
             return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
         }
         Link::over(stream, master, config, pace, stats)
     }
 
-    /// Logs in on a new connection.
+    /// Performs the replication handshake on a newly opened transport.
     pub fn over(
         stream: Box<dyn Transport>,
         master: &Arc<Master>,
@@ -119,12 +120,12 @@ impl Link {
         self.beat = beat;
     }
 
-    /// Records that all commands that were read are applied.
+    /// Records that all commands read so far have been applied.
     pub fn note_applied(&mut self) {
         self.is_applied = true;
     }
 
-    /// Sends a sign of life now.
+    /// Sends a heartbeat immediately.
     pub fn send_beat(&mut self) -> io::Result<()> {
         self.last_beat = clock::monotonic();
         match self.beat {
@@ -183,17 +184,18 @@ impl Read for Link {
     }
 }
 
-/// The conversation before the stream.
+/// The handshake steps that precede the replication stream.
 pub(super) trait Conversation {
     fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure>;
 
-    /// Asks for the stream behind `position`: the source's id and the number of bytes that are here.
+    /// Sends `PSYNC` to request the stream after `position`, which consists of the replication ID
+    /// and the applied offset.
     fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
 
-    /// The header of a snapshot.
+    /// Reads the header that announces a snapshot's length or end marker.
     fn snapshot_length(&mut self) -> Result<RdbLength, Failure>;
 
-    /// Reads what follows a snapshot with this header.
+    /// Reads and verifies the snapshot's end marker, if its header announced one.
     fn snapshot_end(&mut self, length: RdbLength) -> Result<(), Failure>;
 }
 
@@ -210,10 +212,11 @@ impl Conversation for Input {
         } else if pong.starts_with('-') {
             return Err(refused(&pong));
         }
-        // Old releases may not know these.
+        // Error replies are ignored, because old Redis versions may not know these options.
         self.ask_line(&cmd("REPLCONF").arg("listening-port").number(port.into()))?;
         self.ask_line(&"REPLCONF capa eof capa psync2 capa module-types".split(' ').collect())?;
-        // Valkey sends deadlines of hash fields only to a replica that reads its format.
+        // Valkey sends hash field expirations only to replicas that announce a version able to read
+        // them.
         self.ask_line(&cmd("REPLCONF").arg("version").arg("9.0.0"))?;
         Ok(())
     }
@@ -248,7 +251,8 @@ fn answer(reply: &str) -> Option<Answer> {
     match words.next()? {
         "+FULLRESYNC" => {
             let id = words.next().filter(is_id)?.to_owned();
-            // Signed as in Redis, so that the stream cannot overflow it.
+            // Parse the offset as signed, as Redis does, so that advancing it cannot overflow a
+            // `u64`.
             let offset: i64 = words.next()?.parse().ok()?;
             Some(Answer::Snapshot { id, offset: offset.try_into().ok()? })
         }
@@ -260,12 +264,13 @@ fn answer(reply: &str) -> Option<Answer> {
     }
 }
 
-/// Each batch stores the id, and `INFO` shows it. Redis has 40 hexadecimal digits.
+/// Returns whether `word` is a replication ID that is safe to store with every batch and to show in
+/// `INFO`. Redis uses 40 hexadecimal digits.
 fn is_id(word: &&str) -> bool {
     (1..=64).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-/// The command that logs in at the source, if there is a password.
+/// Returns the command that authenticates with the source, or `None` if no password is configured.
 pub(super) fn login(config: &Config) -> Option<Command> {
     let user = Some(config.masteruser.as_str().to_owned()).filter(|user| !user.is_empty());
     config.masterauth.reveal().map(|password| Login { user, password: password.into() }.command())

@@ -1,4 +1,5 @@
-//! This server as a replica of a Redis: `REPLICAOF host port`. So an application moves here without downtime.
+//! Runs this server as a replica of Redis (`REPLICAOF host port`), so that an application can
+//! migrate without downtime.
 //!
 //! ```text
 //!                            ┌─ snapshot ─┐
@@ -7,9 +8,13 @@
 //!              ◀─ each second: how much of the stream is durable here
 //! ```
 //!
-//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Their
-//! `snapshot`s are one [replacement](crate::replacement) of the data. A single server follows what its setting `replicaof`
-//! says. Its `ledger` stores the offset with the writes. A cluster has a mark in its topology, on which the `supervisor` of each node acts.
+//! The server being replicated is called the source. If it is a Sentinel or a cluster node,
+//! `discovery` finds the actual masters, and a `round` follows all of them. Their snapshots
+//! together form a single [replacement](crate::replacement) of the dataset.
+//!
+//! A standalone server follows the source in its `replicaof` setting, and its `ledger` stores the
+//! replication offset atomically with the writes. A cluster records the source in its topology, and
+//! the `supervisor` on each node acts on that record.
 
 mod cluster_mark;
 mod discovery;
@@ -48,7 +53,8 @@ use crate::server::Server;
 
 pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
 
-/// Makes a single server a replica of the source in its settings. Must be called before clients are served.
+/// Makes a standalone server a replica of its configured source. Must be called before clients are
+/// served.
 pub(crate) fn prepare(server: &Server, source: Source) {
     server.replica.refuses_writes.store(true, Ordering::Relaxed);
     if let Some(position) = Position::stored(&server.data) {
@@ -64,10 +70,11 @@ pub(crate) fn prepare(server: &Server, source: Source) {
     set_source(server, source, None);
 }
 
-/// Begins to follow the source of [`prepare`], unless a client has sent `REPLICAOF` since.
+/// Starts replicating from the source given to [`prepare`], unless a client has sent `REPLICAOF`
+/// since then.
 ///
 /// # Errors
-/// If there are too many threads.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
     let mut thread = server.replica.thread.lock();
     if let Some(following) = server.replica.following().filter(|_| thread.is_none())
@@ -101,14 +108,16 @@ fn spawn(server: &Arc<Server>, following: Arc<Following>) -> io::Result<JoinHand
     builder.spawn(move || round::run(&server, &following))
 }
 
-/// What `REPLICAOF` asks for.
+/// The action requested by a `REPLICAOF` command.
 #[derive(Clone)]
 pub(crate) enum Order {
-    /// The data is replaced by a snapshot, unless the source can continue its history.
+    /// Replicate from this source. A snapshot replaces the dataset unless a partial
+    /// resynchronization is possible.
     Follow(Source),
-    /// `NO ONE`: clients can write. A snapshot that is still arriving is dropped.
+    /// `NO ONE`: stop replicating and accept writes. A partly received snapshot is discarded.
     End,
-    /// `KEEP DATA`: the same, but refused while a snapshot is incomplete.
+    /// `KEEP DATA`: stop replicating and accept writes, but fail if a snapshot is still being
+    /// loaded.
     EndIfWhole,
 }
 
@@ -116,8 +125,10 @@ const INCOMPLETE: CommandError = CommandError::text(
     "TRYAGAIN A snapshot is being loaded, so the server still follows its source",
 );
 
+/// Executes a `REPLICAOF` command.
+///
 /// # Errors
-/// If the data of a Redis is being loaded from files.
+/// Fails if Redis data files are currently being loaded.
 pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
     match (&server.cluster, order) {
         (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
@@ -152,7 +163,8 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
     let offset = server.replica.offset(&before);
-    // After a move from a Redis, no replica of that server comes here. The feed would only cost time.
+    // After a migration from Redis, none of that server's replicas will connect here, so enabling
+    // the feed would only add overhead.
     let expects_replicas =
         matches!(order, Order::End) || !server.primary.feed.status().replicas.is_empty();
     let inheritance = server.replica.ledger.end().map(|position| match expects_replicas {

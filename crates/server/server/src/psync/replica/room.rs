@@ -1,12 +1,13 @@
-//! Makes room for a snapshot that fits on the disk and in the index, but not beside the old data.
+//! Makes room for a snapshot that would fit on the disk and in the index on its own, but not
+//! alongside the old data.
 //!
 //! ```text
 //!  the disk fills ─▶ the rest of the snapshot is only measured ─▶ would it fit alone? ─ no ─▶ the old data stays
 //!                                            clients get -LOADING ◀─ the old data is removed ◀─ yes
 //! ```
 //!
-//! So the old data goes only after the source has sent one complete snapshot. With `repl-diskless-load swapdb`
-//! it never does.
+//! The old data is therefore deleted only after the source has sent one complete snapshot. With
+//! `repl-diskless-load swapdb`, it is never deleted.
 
 use std::sync::Arc;
 
@@ -20,16 +21,16 @@ use crate::psync::position::Position;
 use crate::replacement;
 use crate::server::Server;
 
-/// What a snapshot takes in the store.
+/// The estimated space that a snapshot occupies in the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needed {
-    /// Of the disk.
+    /// Disk space, in bytes.
     pub bytes: u64,
-    /// Entries of the index.
+    /// Number of index entries.
     pub records: u64,
 }
 
-/// Estimates what a snapshot needs from the part that was stored.
+/// Estimates a snapshot's total space requirement from the part that has been stored.
 pub(super) struct Gauge {
     before: Stats,
 }
@@ -39,9 +40,11 @@ impl Gauge {
         Gauge { before: data.store_stats() }
     }
 
-    /// For a snapshot of `length` bytes, of which about the first `stored` are in the store.
+    /// Estimates the space for a snapshot of `length` bytes, of which roughly the first `stored`
+    /// are in the store.
     pub fn needed(&self, data: &Data, stored: u64, length: u64) -> Needed {
-        // A short snapshot is refused in its first batches, which show nothing about the rest.
+        // A small snapshot can be rejected in its first batches, which leaves nothing to
+        // extrapolate from.
         if stored == 0 {
             return Needed { bytes: length, records: 0 };
         }
@@ -55,10 +58,10 @@ impl Gauge {
     }
 }
 
-/// Removes all data, if a snapshot that needs this much fits then.
+/// Deletes all data, provided that a snapshot of the given size would then fit.
 ///
 /// # Errors
-/// Why the data stays, and what the operator can do.
+/// Returns why the data was kept, and what the operator can do about it.
 pub(super) fn make(
     server: &Arc<Server>,
     following: &Following,
@@ -69,7 +72,7 @@ pub(super) fn make(
     if records > data.index_capacity() {
         return Err(refused(&format!("has about {records} keys and elements: add memory")));
     }
-    // The change stream has a second copy, and compaction needs some room to work.
+    // The change stream stores a second copy of the data, and compaction needs some working space.
     let needed = needed.saturating_mul(if data.change_stream().is_some() { 2 } else { 1 });
     let needed = needed.saturating_add(needed / 8);
     let room = data.disk_space().map_or(0, |space| space.free) + data.store_stats().log_bytes;

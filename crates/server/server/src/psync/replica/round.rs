@@ -1,12 +1,13 @@
-//! Follows all masters of a source, from their snapshots on.
+//! Coordinates replication from all masters of a source. A round is one attempt, which lasts from
+//! discovering the masters until replication must start over.
 //!
 //! ```text
 //!  round:  find the masters ─▶ a thread for each: snapshot, stream ─▶ the data differs ─▶ next round
 //!                              this thread: failovers of the source, the expiry clock
 //! ```
 //!
-//! The snapshots of all masters replace the data together. So a cluster with one master that
-//! needs a new snapshot sends all of them again.
+//! The snapshots of all masters replace the dataset together. If one master of a cluster needs to
+//! send a new snapshot, all of them must therefore send one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::psync::primary::succession;
 use crate::replacement;
 use crate::server::Server;
 
-/// Longest time between two rounds after the data was refused. It begins with [`PAUSE`] and doubles.
+/// Maximum backoff between replication attempts after the source's data was rejected. The delay
+/// starts at [`PAUSE`] and doubles each time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// Interval at which the expiry clock advances.
 const TICK: Duration = Duration::from_millis(50);
@@ -33,7 +35,7 @@ pub(super) struct Round<'s> {
     pub following: &'s Following,
     /// Number of masters.
     pub masters: usize,
-    /// The replacement by the snapshots that are arriving.
+    /// The dataset replacement that the incoming snapshots are being staged for, if any.
     snapshots: Mutex<Option<Snapshots>>,
 }
 
@@ -43,7 +45,7 @@ struct Snapshots {
     missing: usize,
 }
 
-/// Follows the source until the thread must end.
+/// Replicates from the source, retrying after failures, until the thread is told to stop.
 pub(super) fn run(server: &Arc<Server>, following: &Following) {
     let mut discovery = Discovery::new(&following.source);
     let mut pause = PAUSE;
@@ -51,7 +53,8 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     if server.replica.ledger.position().is_none()
         && let Some(position) = succession::last_position(server)
     {
-        // The source may have been a replica of this server.
+        // Try to resume from this server's own position, because the new source may have been one
+        // of its replicas.
         server.replica.ledger.begin(&server.data, position);
         server.replica.ledger.store(&server.data);
     }
@@ -66,7 +69,7 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
         });
         let Err(mut error) = outcome else { return };
         if let Failure::NoRoom { needed } = error {
-            // If the data is gone already, the next attempt would end in the same way.
+            // If the data had already been deleted, an immediate retry would fail in the same way.
             let was_empty = server.loading.is_withheld();
             match room::make(server, following, needed) {
                 Ok(()) if was_empty => {}
@@ -85,9 +88,10 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     }
 }
 
-/// Waits for what has begun before `REPLICAOF` or before a restart, and may still change the data.
+/// Waits for operations that began before `REPLICAOF` or a restart and may still change the data.
 fn await_last_change(server: &Server, following: &Following) {
-    // A command that holds the queue may be about to start a job.
+    // Flush the queues before listing the writing jobs, because a command that holds a queue may be
+    // about to start one.
     server.data.propose_all();
     server.jobs.writers().await_end();
     let is_changing = || {
@@ -98,15 +102,16 @@ fn await_last_change(server: &Server, following: &Following) {
 }
 
 impl Round<'_> {
-    /// The ledger, if one position describes the data: not in a cluster, and not with several masters.
+    /// Returns the offset tracker if a single position describes the dataset, which requires a
+    /// standalone server with one master.
     pub fn ledger(&self) -> Option<&Ledger> {
         (self.server.cluster.is_none() && self.masters == 1).then_some(&*self.server.replica.ledger)
     }
 
-    /// Returns when the thread must end.
+    /// Replicates from each master on its own thread until told to stop.
     ///
     /// # Errors
-    /// Why another round is needed.
+    /// Returns the reason if replication must start over.
     fn follow(&self, masters: Masters, discovery: &mut Discovery) -> Result<(), Failure> {
         let new = |(slots, address)| Arc::new(Master::new(address, slots));
         let masters: Vec<Arc<Master>> = masters.into_iter().map(new).collect();
@@ -127,7 +132,8 @@ impl Round<'_> {
         })
     }
 
-    /// Returns when a thread has failed, or all must end.
+    /// Advances the expiry clock and follows failovers of the source, until a master's thread fails
+    /// or replication is stopped.
     fn watch(
         &self,
         masters: &[Arc<Master>],
@@ -140,7 +146,7 @@ impl Round<'_> {
             if !discovery.has_failover || clock::monotonic().saturating_sub(asked) < PAUSE {
                 continue;
             }
-            // Without an answer, the known masters stay.
+            // If discovery fails, keep using the known masters.
             let found = discovery.masters(&self.server.config.current());
             asked = clock::monotonic();
             let Ok(found) = found else { continue };
@@ -158,10 +164,11 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Called when a snapshot begins to arrive. The first one begins the replacement.
+    /// Returns the staging area for an incoming snapshot. The first snapshot starts the dataset
+    /// replacement.
     ///
     /// # Errors
-    /// If the round ends first, or the cluster has no majority.
+    /// Fails if the round ends first, or if the cluster has no quorum.
     pub fn begin_snapshot(
         &self,
         master: &Master,
@@ -182,10 +189,11 @@ impl Round<'_> {
         Ok(staging)
     }
 
-    /// Called when a snapshot is staged. Returns when the snapshots of all masters have replaced the data.
+    /// Reports that a master's snapshot has been staged, and blocks until the snapshots of all
+    /// masters have replaced the dataset.
     ///
     /// # Errors
-    /// If the round ends first, or the replacement fails.
+    /// Fails if the round ends first, or if the replacement fails.
     pub fn end_snapshot(
         &self,
         master: &Master,
@@ -204,7 +212,8 @@ impl Round<'_> {
             }
             return Ok(());
         };
-        // Clients may have written before the replacement began, if another node has ended the following.
+        // Do not commit if another node has stopped replication, because clients may have written
+        // before the replacement began.
         let cluster = self.server.cluster.as_deref();
         if cluster.is_some_and(|cluster| !cluster_mark::is_followed(cluster, self.following)) {
             return Err(Failure::Outdated("this node no longer follows it"));
@@ -224,7 +233,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Whether a snapshot has begun, and has not replaced the data.
+    /// Returns whether a snapshot has started to arrive but has not yet replaced the dataset.
     pub fn is_loading(&self) -> bool {
         self.snapshots.lock().is_some()
     }

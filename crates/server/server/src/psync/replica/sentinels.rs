@@ -1,8 +1,9 @@
-//! What the Sentinels of Redis may do with this server.
+//! Limits what Redis Sentinels may do with this server.
 //!
-//! They fail over between single servers as between those of Redis. But the Sentinels of a Redis from
-//! which the data moves here also find this server. They must not promote it during the move, nor make
-//! it a replica of the old server afterwards: that would remove all newer writes.
+//! Sentinels can fail over between standalone servers just as they do between Redis servers. During
+//! a migration, however, the Sentinels of the old Redis also discover this server. They must not
+//! promote it during the migration, nor make it a replica of the old server afterwards, which would
+//! discard all newer writes.
 
 use std::sync::atomic::Ordering;
 
@@ -16,13 +17,15 @@ use crate::psync::replica::state::Replica;
 /// The channel to which each Sentinel subscribes on each server.
 pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-/// Whether Sentinels decide what a replica follows. A cluster elects its own leaders, and a replica
-/// whose source is a Sentinel or a cluster finds its masters itself.
+/// Returns whether Sentinels may choose this replica's master. They may not in a cluster, which
+/// elects its own leaders, or if the source is a Sentinel or a cluster, in which case the replica
+/// discovers its masters itself.
 fn is_controlled(cluster: Option<&Clustered>, following: &Following) -> bool {
     cluster.is_none() && following.master_address() == following.source
 }
 
-/// The priority that `INFO` reports. Sentinels never promote a replica with 0.
+/// Returns the replica priority that `INFO` reports. Sentinels never promote a replica with
+/// priority 0.
 pub(crate) fn priority(
     cluster: Option<&Clustered>,
     config: &LiveConfig,
@@ -34,10 +37,10 @@ pub(crate) fn priority(
     }
 }
 
-/// Checks that a transaction may make this server a replica of `source`. May ask the source.
+/// Checks that a transaction may make this server a replica of `source`. This may query the source.
 ///
 /// # Errors
-/// The reason why it may not.
+/// Returns the reason if the change is not allowed.
 pub(crate) fn may_assign(
     cluster: Option<&Clustered>,
     (replica, feed): (&Replica, &Feed),
@@ -60,7 +63,7 @@ pub(crate) fn may_assign(
     Err(why)
 }
 
-/// Called when a Sentinel connects. Logs the better choice, once.
+/// Logs a one-time warning that recommends the built-in failover when a Sentinel connects.
 pub(crate) fn note_connected(cluster: Option<&Clustered>, replica: &Replica) {
     if replica.has_seen_sentinel.swap(true, Ordering::Relaxed) {
         return;

@@ -1,4 +1,4 @@
-//! Loads the snapshot of a master beside the old data, while it arrives.
+//! Loads a master's snapshot into a staging area as it arrives, leaving the old data intact.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,10 +21,12 @@ use crate::rdb_files::{Flushes, RecentKeys, Refused, commands_for, memory_for_in
 use crate::replacement::Loader;
 use crate::server::Server;
 
-/// Stages a snapshot. Returns the database in which the master's stream continues, and what its flushes do.
+/// Stages a snapshot. Returns the database selected in the stream that follows, and whether the
+/// master's flushes also drop search indexes.
 ///
 /// # Errors
-/// If it is incomplete, has something that this server cannot keep, or does not fit on the disk.
+/// Fails if the snapshot is incomplete, contains data that this server cannot store, or does not
+/// fit on the disk.
 pub(super) fn stage(
     server: &Arc<Server>,
     staging: &Staging,
@@ -83,7 +85,8 @@ pub(super) fn stage(
             server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
         }
     }
-    // Last, as a Redis that has followed this server may have older definitions among its libraries.
+    // Load the index definitions last, because a Redis that once replicated from this server may
+    // hold older definitions among its libraries.
     for definition in definitions {
         let load = definition.to_entry().command(IfExists::Replace);
         loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;

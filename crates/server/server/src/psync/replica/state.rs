@@ -1,4 +1,5 @@
-//! The state of this server as a replica of a Redis. `crate::psync::replica` has the threads that follow it.
+//! The shared state of this server as a replica of Redis. The replication threads are in
+//! `crate::psync::replica`.
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::ledger::Ledger;
 /// The state of the connection to a master, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
-    /// There is none.
+    /// There is no connection to the master.
     Broken,
     Connecting,
     /// The snapshot is being loaded.
@@ -24,7 +25,7 @@ pub(crate) enum LinkState {
     Connected,
 }
 
-/// Asks a thread to end.
+/// A signal that asks a thread to stop.
 #[derive(Default)]
 pub(crate) struct EndSignal {
     is_given: Mutex<bool>,
@@ -41,7 +42,7 @@ impl EndSignal {
         *self.is_given.lock()
     }
 
-    /// Waits, unless the thread must end. Returns whether it must.
+    /// Sleeps for `span` or until the signal is raised. Returns whether the thread must stop.
     pub fn pause(&self, span: Duration) -> bool {
         let mut is_given = self.is_given.lock();
         self.given.wait_while_for(&mut is_given, |is_given| !*is_given, span);
@@ -49,23 +50,27 @@ impl EndSignal {
     }
 }
 
-/// What the threads that follow a source share with others.
+/// The state of replication from one source, shared between the replication threads and the rest of
+/// the server.
 pub(crate) struct Following {
     pub source: Source,
-    /// One for a single Redis or a Sentinel, and several for a cluster. Empty until the source has answered.
+    /// The masters being replicated: one for a standalone Redis or a Sentinel, and several for a
+    /// cluster. Empty until the source has responded.
     pub masters: Mutex<Vec<Arc<Master>>>,
-    /// Why the last attempt has ended; `None` once a new one works.
+    /// Why the last replication attempt failed, or `None` once a new attempt has connected.
     pub failure: Mutex<Option<String>>,
     pub end: EndSignal,
-    /// In a cluster: the term in which this node leads shard 1. It must write nothing in another one.
+    /// In a cluster, the term in which this node leads shard 1. It must not apply replicated writes
+    /// in any other term.
     pub term: Option<Term>,
-    /// When it began, by the monotonic clock.
+    /// When replication from this source began, on the monotonic clock.
     began: Duration,
 }
 
 /// A master whose stream this server applies.
 pub(crate) struct Master {
-    /// Its slots, as `CLUSTER NODES` shows them. Empty unless it is a node of a cluster.
+    /// The master's slot ranges in `CLUSTER NODES` format, or an empty string if it is not a
+    /// cluster node.
     pub slots: String,
     pub status: Mutex<Status>,
     pub end: EndSignal,
@@ -73,20 +78,21 @@ pub(crate) struct Master {
 
 #[derive(Debug)]
 pub(crate) struct Status {
-    /// Changes after a failover.
+    /// The master's current address, which changes after a failover.
     pub address: Source,
     pub link: LinkState,
     /// When the link came up or went down, by the monotonic clock.
     pub since: Duration,
-    /// When the master sent something last, by the monotonic clock.
+    /// When data last arrived from the master, on the monotonic clock.
     pub last_read: Duration,
-    /// Number of bytes of its stream that were applied here.
+    /// The offset up to which the master's stream has been applied here.
     pub offset: Option<u64>,
     /// The replication id of the master, to which `offset` refers.
     pub history: Option<String>,
-    /// The expiry clock may advance to this time. No command on its way extends an earlier deadline.
+    /// The time to which the expiry clock may advance. No command still in transit can extend a
+    /// deadline earlier than this.
     pub caught_up_to: UnixMillis,
-    /// Shut down to end a read that waits.
+    /// A handle to the socket, which other threads shut down to interrupt a blocked read.
     pub socket: Option<TcpStream>,
 }
 
@@ -96,7 +102,7 @@ impl Following {
         Following { source, masters, failure, end, term, began: clock::monotonic() }
     }
 
-    /// Ends the threads of all masters.
+    /// Tells the threads of all masters to stop, and closes their connections.
     pub fn end_masters(&self) {
         for master in self.masters.lock().iter() {
             master.end.give();
@@ -104,7 +110,7 @@ impl Following {
         }
     }
 
-    /// Closes the links that are up, and returns their number. Their threads connect again.
+    /// Closes all established links and returns how many there were. Their threads then reconnect.
     pub fn disconnect_masters(&self) -> usize {
         let mut linked = self.masters.lock().clone();
         linked.retain(|master| master.status.lock().link == LinkState::Connected);
@@ -112,34 +118,35 @@ impl Following {
         linked.len()
     }
 
-    /// The address of the first master, or else that of the source. Sentinels reconfigure a replica that names
-    /// another master than theirs.
+    /// Returns the address of the first master, falling back to the source's. The real master must
+    /// be reported, because Sentinels reconfigure any replica that names a different one.
     pub fn master_address(&self) -> Source {
         self.masters.lock().first().map_or_else(|| self.source.clone(), |master| master.address())
     }
 
-    /// The least of a value of all masters.
+    /// Returns the minimum of `value` over all masters.
     pub fn least<T: Ord>(&self, value: impl Fn(&Status) -> T) -> Option<T> {
         self.masters.lock().iter().map(|master| value(&master.status.lock())).min()
     }
 
-    /// The state of the worst link.
+    /// Returns the state of the least healthy link.
     pub fn link(&self) -> LinkState {
         self.least(|status| status.link).unwrap_or(LinkState::Broken)
     }
 
-    /// Time since the worst link came up or went down. Sentinels promote no replica that was cut off for long.
+    /// Returns the time since the least healthy link came up or went down. Sentinels do not promote
+    /// a replica that has been disconnected for too long.
     pub fn link_age(&self) -> Duration {
         let worst = self.least(|status| (status.link, status.since));
         clock::monotonic().saturating_sub(worst.map_or(self.began, |(_, since)| since))
     }
 
-    /// The longest time since a master sent something.
+    /// Returns the longest time for which any master has been silent.
     pub fn silence(&self) -> Duration {
         clock::monotonic().saturating_sub(self.least(|it| it.last_read).unwrap_or(self.began))
     }
 
-    /// Number of bytes of all streams that were applied here.
+    /// Returns the sum of the applied offsets of all masters, or `None` if any is unknown.
     pub fn offset(&self) -> Option<u64> {
         let masters = self.masters.lock();
         let mut offsets = masters.iter().map(|master| master.status.lock().offset);
@@ -176,10 +183,11 @@ impl Master {
         status.link = link;
     }
 
-    /// Ends the connection. Its thread applies what has arrived.
+    /// Closes the connection to the master. Its thread still applies the commands that have already
+    /// arrived.
     pub fn disconnect(&self) {
         if let Some(socket) = self.status.lock().socket.take() {
-            // It may be closed already.
+            // The socket may already be closed.
             let _ = socket.shutdown(Shutdown::Both);
         }
     }
@@ -189,38 +197,41 @@ impl Master {
 pub(crate) struct Replica {
     pub refuses_writes: AtomicBool,
     pub has_seen_sentinel: AtomicBool,
-    /// Has no position in a cluster, or if the source has several masters.
+    /// Tracks the persisted replication offset. It holds no position in a cluster, or if the source
+    /// has several masters.
     pub ledger: Arc<Ledger>,
-    /// In a cluster, only set on the node that follows the source.
+    /// The state of the current replication source. In a cluster, this is set only on the node that
+    /// replicates from it.
     pub following: Mutex<Option<Arc<Following>>>,
-    /// Locked while the source changes, which may take seconds.
+    /// The replication thread. The lock is held while the source is being changed, which may take
+    /// seconds.
     pub thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Replica {
-    /// Whether clients can only read.
+    /// Returns whether clients are restricted to reads.
     #[inline]
     pub fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
-    /// What the server follows.
+    /// Returns the state of the current replication source, if there is one.
     pub fn following(&self) -> Option<Arc<Following>> {
         self.following.lock().clone()
     }
 
-    /// Number of bytes of the source's streams that the data has, also before the first connection.
-    /// Sentinels promote the replica with the most.
+    /// Returns the replication offset, using the persisted one before the first connection.
+    /// Sentinels promote the replica with the highest offset.
     pub fn offset(&self, following: &Following) -> Option<u64> {
         following.offset().or_else(|| Some(self.ledger.position()?.offset))
     }
 
-    /// Ends the thread. The next start of the server goes on.
+    /// Stops the replication thread. Replication resumes the next time the server starts.
     pub fn stop(&self) {
         self.stop_locked(&mut self.thread.lock());
     }
 
-    /// As [`stop`](Replica::stop), for the holder of the lock.
+    /// Like [`stop`](Replica::stop), for a caller that already holds the thread lock.
     pub fn stop_locked(&self, thread: &mut Option<JoinHandle<()>>) {
         if let Some(following) = self.following() {
             following.end.give();

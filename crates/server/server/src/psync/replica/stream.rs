@@ -17,37 +17,39 @@ use crate::psync::position::{Fit, Position};
 use crate::rdb_files::{Applier, Flushes, drop_indexes_but, memory_for_input};
 use crate::server::Server;
 
-/// How `REPLCONF GETACK *` begins, with which the source asks for the offset.
+/// The encoded prefix of `REPLCONF GETACK *`, with which the source requests an acknowledgement.
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n";
-/// Shortest time between two writes of an offset that only commands such as `PING` have moved.
+/// Minimum interval between persisting an offset that has advanced only through non-writing
+/// commands such as `PING`.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Stream<'s> {
     server: &'s Server,
     master: &'s Master,
     ledger: Option<&'s Ledger>,
-    /// The number of the master, if there are several.
+    /// The index of this master, if there are several.
     number_in_cluster: Option<usize>,
     commands: Commands<Input>,
     applier: Applier<'s>,
-    /// The place up to which all is applied, or on its way.
+    /// The position up to which all commands have been applied or are in flight.
     position: &'s mut Position,
     /// The offset up to which commands were sent to the applier's destination.
     sent: u64,
-    /// When the position was stored last, by the monotonic clock.
+    /// When the position was last persisted, on the monotonic clock.
     stored_at: Duration,
 }
 
-/// What a command or a transaction asks of the stream itself.
+/// An additional action that a replicated command or transaction requires from the stream reader.
 enum Demand {
     Nothing,
     Acknowledgement,
-    /// It drops all search indexes but these.
+    /// Drop all search indexes except the listed ones.
     KeepIndexes(Vec<Vec<u8>>),
 }
 
 impl<'s> Stream<'s> {
-    /// `master` comes with its number in the round.
+    /// Creates a reader for the stream of `master`, where `number` is its index among the source's
+    /// masters.
     pub fn new(
         round: &'s Round<'s>,
         (master, number): (&'s Master, usize),
@@ -69,10 +71,11 @@ impl<'s> Stream<'s> {
         }
     }
 
-    /// Returns why the stream has ended. None of its commands runs any more.
+    /// Applies commands until the stream fails, and returns the reason. No command is still running
+    /// when this returns.
     pub fn run(mut self) -> Result<(), Failure> {
         let outcome = match self.receive() {
-            // What arrived before the connection broke counts.
+            // Still apply the commands that arrived before the connection broke.
             Err(Failure::Broken(why)) => self.flush(0).and(Err(Failure::Broken(why))),
             outcome => outcome,
         };
@@ -86,7 +89,7 @@ impl<'s> Stream<'s> {
     }
 
     fn receive(&mut self) -> Result<(), Failure> {
-        // The database must exist before a write follows.
+        // Flush the initial `SELECT`, to verify that the database exists before any write follows.
         self.flush(0)?;
         // The master sends commands only after the first acknowledgement.
         self.commands.source().get_mut().send_beat()?;
@@ -113,7 +116,8 @@ impl<'s> Stream<'s> {
         }
     }
 
-    /// Adds the next command or transaction to the batch. Also returns the position after it.
+    /// Adds the next command or transaction to the batch. Returns any additional action that it
+    /// requires, and its end position.
     fn read_unit(&mut self) -> Result<(Demand, Position), Failure> {
         let Stream { server, ledger, number_in_cluster, commands, applier, position, .. } = self;
         let mut demand = Demand::Nothing;
@@ -148,7 +152,7 @@ impl<'s> Stream<'s> {
         Ok((demand, end))
     }
 
-    /// Sends the batch, and waits until at most `in_flight` batches are not applied.
+    /// Sends the batch, and waits until at most `in_flight` batches remain unapplied.
     fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
         check_flush(&self.server.config, self.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
@@ -168,7 +172,7 @@ impl<'s> Stream<'s> {
     }
 }
 
-/// The last database that a unit selects, of those that this server has.
+/// Returns the last valid database selected by a command or transaction, if any.
 fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
     let mut selected = None;
     aryavarth_write_path::Commands::each(unit, |words, _| {
@@ -180,9 +184,11 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
     selected.map(|database| database.0.into())
 }
 
-/// Checks the commands that one of several masters has sent, from `start` of `batch` on. Returns their number.
+/// Filters the commands in `batch[start..]`, which come from one of several masters, and returns
+/// how many remain.
 ///
-/// Each master has the same functions and indexes, so only those of the first one are kept.
+/// All masters have the same functions and indexes, so commands for these are kept only from the
+/// first master.
 fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
     let mut kept = Vec::new();
     let mut count = 0;
@@ -191,7 +197,8 @@ fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result
         if words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB") {
             outdated = Some("a master of its cluster has removed all its keys");
         } else if words.is(0, "RESTORE-ASKING") {
-            // The removal at the old master could arrive later.
+            // A migrated key cannot be replicated safely, because its deletion on the old master
+            // could arrive after this restore.
             outdated = Some("slots of its cluster are moving");
         } else if master == 0 || !(words.is(0, "FUNCTION") || words[0].starts_with(b"FT.")) {
             kept.extend_from_slice(packed);

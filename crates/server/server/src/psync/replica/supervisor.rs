@@ -1,12 +1,13 @@
-//! A replicated server or a sharded cluster follows a Redis. On each node, a thread acts on the
-//! [mark of the cluster](super::cluster_mark).
+//! Replicates from Redis into a replicated server or a sharded cluster. A thread on each node acts
+//! on the cluster's [replication marker](super::cluster_mark).
 //!
 //! ```text
 //!  all nodes               refuse writes; hold the expiry clock
 //!  the leader of shard 1   follows the source, and writes to all shards
 //! ```
 //!
-//! Offsets in the source's stream are not replicated, so a new leader begins with a snapshot.
+//! The offset in the source's stream is not shared between nodes, so a new leader starts with a
+//! full snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use crate::proxy::replicated::SHARD;
 use crate::replacement;
 use crate::server::Server;
 
-/// Interval between checks while the cluster follows a source,
+/// Polling interval while the cluster is replicating from a source.
 const TICK: Duration = Duration::from_millis(5);
-/// and while it does not.
+/// Polling interval while the cluster has no replication source.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// How long `REPLICAOF` waits for its effect on this node.
+/// How long `REPLICAOF` waits to take effect on this node.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PENDING: CommandError = CommandError::text(
@@ -41,14 +42,14 @@ struct Supervisor<'s> {
     server: &'s Arc<Server>,
     cluster: &'s Clustered,
     leadership: Leadership,
-    /// What this node follows, and the term in which it leads shard 1.
+    /// The source that this node is replicating from, and the term in which it leads shard 1.
     duty: Option<(Source, Term)>,
 }
 
-/// Starts the thread of a node. It ends with the server.
+/// Starts this node's supervisor thread, which runs until the server shuts down.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-source".to_owned()).spawn(move || {
@@ -60,10 +61,10 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Returns once the order has its effect on this node.
+/// Applies `REPLICAOF` to the cluster, and blocks until it has taken effect on this node.
 ///
 /// # Errors
-/// If the cluster has no majority, or the node that follows takes long to end.
+/// Fails if the cluster has no quorum, or if the replicating node takes too long to stop.
 pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
     cluster_mark::update(cluster, |old| match (old, order.clone()) {
         (Some(_), Order::EndIfWhole)
@@ -99,7 +100,8 @@ pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) ->
 }
 
 impl Supervisor<'_> {
-    /// Returns the time until the next step.
+    /// Brings this node in line with the cluster's replication marker, and returns the delay before
+    /// the next check.
     fn step(&mut self) -> Duration {
         let server = self.server;
         let Some(shared) = ClusterMark::of(self.cluster) else {
@@ -131,7 +133,7 @@ impl Supervisor<'_> {
         IDLE_TICK
     }
 
-    /// Starts or ends the thread that follows the source.
+    /// Starts or stops the replication thread to match `duty`.
     fn assign(&mut self, duty: Option<(Source, Term)>) {
         if duty == self.duty {
             return;
@@ -166,9 +168,11 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Makes the cluster independent. No thread follows the source any more.
+    /// Removes the replication marker, making the cluster writable again. The replication thread
+    /// must already have stopped.
     fn end(&self, shared: &ClusterMark) -> CommandResult {
-        // Clients can write only once a snapshot is discarded, or has replaced the data.
+        // Clients must not write until any staged snapshot has been discarded or has replaced the
+        // dataset.
         if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {
             return Ok(());
         }

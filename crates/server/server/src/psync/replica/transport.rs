@@ -10,17 +10,17 @@ use aryavarth_settings::Config;
 use super::Source;
 use crate::tls;
 
-/// Maximum time for one attempt to connect. An end of the thread waits for it.
+/// Timeout for one connection attempt. Stopping the replication thread may have to wait this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for each answer during the TLS handshake.
+/// Timeout for each read during the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) trait Transport: Read + Write {}
 
 impl<T: Read + Write> Transport for T {}
 
-/// Connects to a Redis. Reads fail after `read_timeout` without a byte, and can be repeated. `keep` gets a
-/// handle with which another thread can end the connection.
+/// Connects to a Redis server. Reads time out after `read_timeout` and can be retried. `keep`
+/// receives a socket handle with which another thread can close the connection.
 pub(super) fn connect(
     address: &Source,
     config: &Config,

@@ -23,20 +23,20 @@ use crate::run::unit::Allowance;
 use crate::run::{Entry, Resolver, ServerContext, denial};
 use crate::scripting::running::Running;
 
-/// How often a script may be checked on a worker. Then it moves to a thread of its own.
+/// Number of periodic checks that a script may pass on a worker before it moves to its own thread.
 const CHECKS_ON_WORKER: u32 = 1000;
-/// Maximum length of a string or a table of a script on a worker, in bytes. Lua reads a whole string
-/// in one instruction.
+/// Maximum size in bytes of a Lua string or table while a script runs on a worker. Lua can process
+/// a whole string in one uninterruptible instruction.
 const LONGEST_ON_WORKER: usize = 1 << 20;
 
-/// What a script may do.
+/// The restrictions and privileges that apply to a running script.
 struct Rights {
     is_readonly: bool,
-    /// Whether it has declared keys, and so belongs to a shard.
+    /// Whether the script has declared keys, and therefore belongs to a shard.
     has_keys: bool,
-    /// The only slot that it may use, in a cluster.
+    /// The only hash slot that the script may use in a cluster, if it is restricted to one.
     slot: Option<Slot>,
-    /// Whether it may store something while the data exceeds `maxmemory`, or the disk is full.
+    /// Whether the script may add data while `maxmemory` is exceeded or the disk is full.
     ignores_data_limit: bool,
 }
 
@@ -58,18 +58,20 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     rights: Rights,
     /// Whether the client has sent the script in a transaction.
     mode: Mode,
-    /// `None` on a worker.
+    /// The handle through which the script can be killed, or `None` while it runs on a worker.
     running: Option<&'h Running>,
     allowance: Allowance,
     checks_on_worker: u32,
     resolver: Resolver,
     has_written: bool,
-    /// Why the script must end. It runs no further command, even if it catches the error.
+    /// The error that aborts the script. Once this is set, no further command runs, even if the
+    /// script catches the error.
     stop: Option<CommandError>,
-    /// Number of notes in the open batch that are charged, or are not those of the script.
+    /// Number of change notes in the open batch that have already been charged or that predate the
+    /// script.
     charged_notes: Option<usize>,
-    /// The error of the last command. It is counted unless the script fails with it, as that is
-    /// counted anyway.
+    /// The last command's error, which is not yet in the statistics. Counting is deferred so that
+    /// it is not counted twice if the script fails with it.
     uncounted: Option<String>,
 }
 
@@ -100,7 +102,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
     }
 
-    /// The result of the script, from that of the interpreter and the reply that the script has returned.
+    /// Determines the script's final result from the interpreter's outcome and the reply that the
+    /// script returned.
     #[inline]
     pub fn finish(&mut self, outcome: Result<(), RunError>, returned: &[u8]) -> CommandResult {
         if let (Ok(()), None, [b'-', text @ .., b'\r', b'\n']) = (&outcome, &self.stop, returned) {
@@ -127,7 +130,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
                 ),
                 _,
             ) => stop,
-            // The interpreter has added the line of the script.
+            // Use the interpreter's version of the error, which includes the script's line number.
             (Some(stop), Some(RunError::Raised { text, .. }))
                 if text.starts_with(&stop.to_string()) =>
             {
@@ -136,12 +139,13 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             (Some(stop), _) => stop,
             (None, Some(RunError::Raised { text, .. })) => CommandError::new(text),
             (None, Some(RunError::OutOfMemory(text))) => CommandError::Limit(text.into()),
-            // A string or a table is too long for a worker.
+            // The script created a string or table that is too large to handle on a worker.
             (None, Some(RunError::Stopped) | None) => Needs::OtherThread.into(),
         }
     }
 
-    /// The error of the last command counts once, also if the script returns it.
+    /// Counts an error reply returned by the script, unless it is the last command's error, which
+    /// is counted separately.
     #[cold]
     fn count_returned(&mut self, error: &str) {
         if self.uncounted.as_deref() != Some(error) {
@@ -159,7 +163,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn check_killed(&mut self) -> CommandResult {
         let Some(text) = self.running.and_then(Running::killed) else { return Ok(()) };
         self.cx.turn.unit.note_killed_script();
-        // Redis kills only scripts without writes, and continues their transactions.
+        // As in Redis, a transaction continues after a killed script that has not written. Redis
+        // cannot kill other scripts, so those are rolled back.
         match self.mode == Mode::Transaction && !self.has_written {
             true => Err(CommandError::new(text)),
             false => Err(CommandError::Limit(text.into())),
@@ -216,7 +221,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
     }
 
-    /// The role of a Redis cannot change between two writes of a unit. Here that undoes the unit.
+    /// Checks that the server still accepts writes. In Redis, the role cannot change between a
+    /// script's writes, so here such a change rolls back the whole request.
     fn check_writable(&mut self) -> CommandResult {
         self.cx.server().check_writable(self.cx.session.sender()).map_err(|error| {
             let has_own_batch =
@@ -225,8 +231,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         })
     }
 
-    /// Charges the notes of earlier writes. Each has a copy of its key, so the limit of a batch does not
-    /// bound them: a change of an element is short, however long the key of its collection is.
+    /// Charges the script for the change notes of its earlier writes. The batch size limit does not
+    /// bound them, because each note copies its key, whereas the write of an element is small
+    /// however long that key is.
     fn charge_notes(&mut self) -> CommandResult {
         let notes = self.cx.queue().notes();
         let count = notes.len();
@@ -243,7 +250,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let session = &mut *self.cx.session;
         let server = self.cx.turn.server;
         if session.sender().is_trusted() {
-            // The script comes from a file or a source, which may use the data and nothing else.
+            // A script replayed from a file or a replication source may access data but nothing
+            // else.
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
             return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
         }
@@ -258,9 +266,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         Err(CommandError::because(format!("ACL failure in script: {why}")))
     }
 
-    /// Whether a command may write a locked key.
+    /// Returns whether a command could conflict with a lock, for example by writing a locked key.
     fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
-        // A search waits for the lock of its index.
+        // A search may wait for its index's lock, so it must not run on a worker.
         if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
             return true;
         }
@@ -270,7 +278,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             && (spec.writes_all_keys() || spec.keys_to_write(args).iter().any(is_locked))
     }
 
-    /// All effects of a script must be in one batch, so its keys must be in one shard.
+    /// Checks that the script may access `key`. All its keys must be in one shard, because its
+    /// effects commit in a single batch.
     fn check_key(&self, key: &[u8]) -> CommandResult {
         let server = self.cx.turn.server;
         if reserved::is_reserved(key) {
@@ -288,7 +297,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
     }
 
-    /// Runs a command, as a transaction does.
+    /// Runs one of the script's commands in the same way as a command in a transaction.
     fn perform(
         &mut self,
         (spec, handler): Entry,
@@ -299,7 +308,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(Needs::OtherThread.into());
         }
         let is_write = spec.flags.contains(Flags::WRITE);
-        // As above `maxmemory` in Redis, a script is not stopped halfway by a full disk.
+        // A full disk does not stop a script that has already written, just as `maxmemory` does not
+        // in Redis.
         let may_store = self.has_written || self.rights.ignores_data_limit;
         self.has_written |= is_write;
         if let Some(running) = self.running
@@ -410,9 +420,11 @@ const STALE_REPLICA: CommandError =
     CommandError::text("ERR Can not execute the command on a stale replica");
 const READ_ONLY: CommandError =
     CommandError::text("ERR Write commands are not allowed from read-only scripts.");
-/// Redis Cluster keeps the earlier writes, but it accepts all keys of a node.
+/// The error for a key outside the script's shard, which rolls the script back. Redis Cluster keeps
+/// the earlier writes, but accepts any key on the same node.
 const NOT_LOCAL: CommandError =
     CommandError::limit("ERR Script attempted to access a non local key in a cluster node");
-/// It undoes the script, too: the outcome must not depend on which slots share a shard.
+/// The error for a key in another slot. It also rolls the script back, so that the outcome does not
+/// depend on which slots share a shard.
 const OTHER_SLOT: CommandError =
     CommandError::limit("ERR Script attempted to access keys that do not hash to the same slot");

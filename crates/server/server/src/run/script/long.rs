@@ -1,12 +1,12 @@
-//! Runs a script on a thread of its own. Its effects stay in a private queue until it ends.
+//! Runs a slow script on its own thread, keeping its effects in a private queue until it finishes.
 //!
 //! ```text
 //!  queue of the shard: all keys are locked ─▶ earlier writes are committed ───────────▶ one batch
 //!  private queue:                                      script: effect, effect, … ── end ──┘
 //! ```
 //!
-//! Others read committed data meanwhile. Their writes to the shard wait, and are refused with
-//! `-BUSY` if the script takes too long. Other shards are not affected.
+//! Other clients can read committed data concurrently. Their writes to the shard wait, and are
+//! rejected with `-BUSY` if the script takes too long. Other shards are not affected.
 
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
@@ -20,7 +20,7 @@ use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, MovedUnit};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
-/// A script, with all it needs of the connection.
+/// A script invocation, together with the connection state that it needs on another thread.
 struct Long {
     program: Program,
     request: SharedRequest,

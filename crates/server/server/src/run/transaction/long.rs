@@ -1,13 +1,15 @@
-//! Runs transactions with long requests or long scripts on another thread, so that others need not wait.
+//! Runs transactions with large requests or slow scripts on another thread, so that they do not
+//! delay other clients.
 //!
 //! ```text
 //!  EXEC ─▶ other thread: lock the keys, wait for earlier writes ───▶ watched keys unchanged?
 //!                                                           null ◀─ no ─┴─ yes ─▶ run ─▶ one batch
 //! ```
 //!
-//! Other clients read committed data meanwhile, and write other keys.
+//! Other clients can concurrently read committed data and write other keys.
 //!
-//! A transaction that changes definitions of indexes first locks the catalog, and edits a copy of it.
+//! A transaction that changes index definitions first locks the catalog and then edits a copy of
+//! it.
 
 use std::sync::{Arc, Weak};
 
@@ -33,12 +35,12 @@ struct LongTransaction {
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
-    /// `None` once it is ended.
+    /// The session borrowed from the connection, or `None` once it has been returned.
     loan: Option<Loan>,
     server: Weak<Server>,
 }
 
-/// A transaction that is cancelled in its queue never runs.
+/// Cleanup happens on drop, because a transaction that is cancelled while queued never runs.
 impl Drop for LongTransaction {
     fn drop(&mut self) {
         let Some(server) = self.server.upgrade() else { return };
@@ -49,12 +51,12 @@ impl Drop for LongTransaction {
     }
 }
 
-/// Whether a transaction runs on another thread because of its long requests.
+/// Returns whether a transaction runs on another thread because its requests are large.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
     are_long(transaction.commands().map(|(_, args)| args)) && is_movable(transaction)
 }
 
-/// Whether all commands of a transaction can run on another thread.
+/// Returns whether all commands of a transaction can run on another thread.
 pub(super) fn is_movable(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| {
         !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI))
@@ -63,7 +65,7 @@ pub(super) fn is_movable(transaction: &Transaction) -> bool {
     })
 }
 
-/// Runs a transaction while the connection waits.
+/// Starts a transaction on another thread while the connection waits.
 pub(super) fn start(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
@@ -103,7 +105,7 @@ impl MovedUnit for LongTransaction {
         super::run_all(cx, &self.transaction, self.resolver, reply).map(|()| None)
     }
 
-    /// The keys of the commands, and the watched ones.
+    /// Returns the keys of all commands, plus the watched keys.
     fn keys(&self) -> Vec<&[u8]> {
         self.watched.0.iter().map(|(_, key, _)| key).chain(self.transaction.keys()).collect()
     }

@@ -1,11 +1,12 @@
-//! Runs a transaction with `REPLICAOF` on another thread. Redis Sentinel changes each role that way:
+//! Runs a transaction that contains `REPLICAOF` on another thread. Redis Sentinel makes every role
+//! change this way:
 //!
 //! ```text
 //!  MULTI, SLAVEOF …, CONFIG REWRITE, CLIENT KILL TYPE normal, CLIENT KILL TYPE pubsub, EXEC
 //! ```
 //!
-//! `REPLICAOF` waits for the writes of the old source, so it must hold neither a worker nor a queue.
-//! The other commands use no keys, so they need no lock.
+//! `REPLICAOF` waits for the old source's writes, so it must hold neither a worker nor a queue. The
+//! other commands use no keys and need no lock.
 
 use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_connections::session::Transaction;
@@ -26,7 +27,8 @@ fn changes_role(spec: &Spec) -> bool {
     spec.special == Special::ReplicaOf
 }
 
-/// Whether a transaction has `REPLICAOF`, and otherwise only commands that can run beside it.
+/// Returns whether a transaction contains `REPLICAOF`, and otherwise only commands that can safely
+/// accompany it.
 pub(super) fn is_role_change(transaction: &Transaction) -> bool {
     let is_companion = |spec: &Spec| {
         spec.has(Properties::NEEDS_NO_KEY_LOCK) && !spec.has(Properties::MANAGES_USERS)
@@ -35,7 +37,7 @@ pub(super) fn is_role_change(transaction: &Transaction) -> bool {
         && transaction.commands().all(|(spec, _)| changes_role(spec) || is_companion(spec))
 }
 
-/// Runs the transaction while the connection waits.
+/// Starts the role change on another thread while the connection waits.
 pub(super) fn start(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
@@ -83,7 +85,7 @@ impl MovedUnit for RoleChange {
     }
 }
 
-/// The servers that the transaction orders this one to follow.
+/// Returns the servers that the transaction tells this server to replicate from.
 fn new_sources(transaction: &Transaction) -> impl Iterator<Item = Source> {
     transaction.commands().filter(|(spec, _)| changes_role(spec)).filter_map(|(_, args)| {
         let words = [&args[1], &args[2]].map(String::from_utf8_lossy);

@@ -1,6 +1,7 @@
-//! Holds the keyspace events of a script or a transaction that belong to no write, such as `keymiss`.
+//! Buffers a script's or transaction's keyspace events that are not tied to a write, such as
+//! `keymiss`.
 //!
-//! A run stays on its thread, so the thread holds them, and single commands pay nothing.
+//! A run never changes threads, so the buffer is thread-local and adds no cost to single commands.
 
 use std::cell::RefCell;
 
@@ -8,7 +9,8 @@ use aryavarth_connections::notify::Notifier;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 
-/// Bytes of events above which they are sent before the commit. A script may be endless.
+/// Maximum bytes of events to hold until the commit. Beyond this, they are sent early, because a
+/// script may never finish.
 const MAX_HELD: usize = 1 << 20;
 
 thread_local! {
@@ -31,7 +33,8 @@ impl Events {
     }
 }
 
-/// Runs `work`, and returns its events, if any. Those of a nested call go to the outer one.
+/// Runs `work` and returns the events that it produced, if any. In a nested call, they are left for
+/// the outer call.
 #[inline]
 pub(super) fn hold<R>(work: impl FnOnce() -> R) -> (R, Option<Events>) {
     let is_nested = HELD.with_borrow(Option::is_some);
@@ -43,7 +46,7 @@ pub(super) fn hold<R>(work: impl FnOnce() -> R) -> (R, Option<Events>) {
     (result, held.filter(|held| !held.events.is_empty()))
 }
 
-/// Publishes an event, unless this thread [holds](hold) it.
+/// Publishes an event, or buffers it if this thread is [holding](hold) events.
 pub(crate) fn publish(
     notifier: &Notifier,
     class: KeyEvents,

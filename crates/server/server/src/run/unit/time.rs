@@ -1,9 +1,9 @@
-//! The time that a unit with scripts may use.
+//! Time limits for scripts and transactions.
 //!
-//! | place | clock | when the time is over |
+//! | runs on | clock | when the limit is exceeded |
 //! |---|---|---|
-//! | a worker | monotonic, because other clients wait | the unit runs again on its own thread |
-//! | its own thread | user CPU time, so reads from the disk are free | writers get `-BUSY`; a transaction is undone |
+//! | a worker | monotonic, because other clients are waiting | the request restarts on its own thread |
+//! | its own thread | user CPU time, so disk reads do not count | writers get `-BUSY`; a transaction is rolled back |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::catalog::Catalog;
 use crate::run::ServerContext;
 
 const SCRIPT_ON_WORKER: Duration = Duration::from_millis(5);
-/// For a transaction of many short scripts or commands.
+/// How long a transaction of many short scripts or commands may run on a worker.
 const TRANSACTION_ON_WORKER: Duration = Duration::from_millis(50);
 /// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
 const SCRIPT_IN_TRANSACTION: Duration = Duration::from_secs(5);
-/// Minimum interval between two readings of the CPU time. Each is a system call.
+/// Minimum interval between readings of the thread's CPU time, each of which costs a system call.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
 
 const ENDING: CommandError =
@@ -32,16 +32,16 @@ const TOO_LONG: CommandError =
 const AFTER_KILL: CommandError =
     CommandError::limit("ERR An earlier script of the transaction was killed by user");
 
-/// The state of a unit that has left its worker.
+/// The state of a request that has moved from its worker to a dedicated thread.
 pub(super) struct OwnThread {
-    /// The CPU time of the thread before the unit.
+    /// The thread's CPU time when the request started.
     before: Duration,
     used: Duration,
     /// When `used` was read, by the monotonic clock.
     read_at: Duration,
     is_busy: bool,
     has_killed_script: bool,
-    /// The copy of the catalog, if the unit may change it.
+    /// A working copy of the catalog, present if the request may change it.
     pub catalog: Option<Arc<Catalog>>,
 }
 
@@ -67,7 +67,8 @@ impl OwnThread {
     }
 }
 
-/// The time of a script or a transaction. It begins with the first command or check, which saves a clock read.
+/// The time budget of a script or transaction. Timing starts at the first command or check, which
+/// saves a clock read.
 pub(crate) struct Allowance {
     user: User,
     since: Option<Duration>,
@@ -86,7 +87,8 @@ impl Allowance {
         Allowance { user: User::ScriptInTransaction, since: None };
     pub const TRANSACTION: Allowance = Allowance { user: User::Transaction, since: None };
 
-    /// Called before each command on a worker, with the monotonic time.
+    /// Starts timing at the monotonic time `now`, unless it has already started. Called before each
+    /// command on a worker.
     #[inline]
     pub fn begin_at(&mut self, now: Duration) {
         self.since.get_or_insert(now);
@@ -109,7 +111,8 @@ impl Allowance {
 }
 
 impl Unit<'_> {
-    /// Allows no further script, so that one `SCRIPT KILL` ends a transaction of many endless ones.
+    /// Prevents any further scripts in this transaction, so that one `SCRIPT KILL` stops a
+    /// transaction of many endless scripts.
     pub fn note_killed_script(&mut self) {
         self.thread.iter_mut().for_each(|thread| thread.has_killed_script = true);
     }
@@ -123,11 +126,11 @@ impl Unit<'_> {
 }
 
 impl ServerContext<'_, '_> {
-    /// Decides whether the unit may continue. Scripts call it every thousand instructions, and their
-    /// transactions before each command.
+    /// Checks whether the request may continue. Scripts call this every thousand instructions, and
+    /// their transactions before each command.
     ///
     /// # Errors
-    /// Why the unit is undone.
+    /// Returns the reason why the request must be rolled back.
     pub(crate) fn check_limits(&mut self, allowance: &mut Allowance) -> CommandResult {
         let server = self.server();
         self.data().work().check_client()?;
@@ -138,14 +141,16 @@ impl ServerContext<'_, '_> {
         let used = thread.cpu_time();
         let threshold = server.config.hot().busy_reply_threshold();
         let queue_id = self.call.queue_id;
-        // The reader pauses at each check. Otherwise the store could free no space until the end.
+        // Pause the reader at each check. Otherwise the store could not reclaim any space until the
+        // request finished.
         self.turn.access.with_paused_reader(|| {
             if !thread.is_busy && threshold.is_some_and(|threshold| used >= threshold) {
                 thread.is_busy = true;
                 server.data.declare_busy(queue_id);
             }
         });
-        // Nothing is written before the end, so a shutdown or a handover need not wait for it.
+        // The request writes nothing until it finishes, so a shutdown or leadership transfer can
+        // simply abort it.
         if server.data.shutdown().is_closing() {
             return Err(ENDING);
         }

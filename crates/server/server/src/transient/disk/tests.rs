@@ -1,4 +1,4 @@
-//! A store on a transient disk, above a simulated one.
+//! Tests of a store on a transient disk that is backed by a simulated disk.
 
 use std::cell::Cell;
 
@@ -23,7 +23,8 @@ fn filled() -> (SimDisk, Arc<TransientDisk>, KvStore) {
     (real, disk, store)
 }
 
-/// Also creates, renames, truncates and removes files.
+/// Overwrites all keys, then compacts and checkpoints so that files are also created, renamed,
+/// truncated and removed.
 fn write(store: &KvStore, round: u32) {
     for key in 0..KEYS {
         store.set(key.to_string(), format!("{round:100}")).unwrap();
@@ -32,7 +33,8 @@ fn write(store: &KvStore, round: u32) {
     store.checkpoint().unwrap();
 }
 
-/// Writes during the first steps of the copy. Returns the last round, too.
+/// Copies the store while writing to it during the first steps. Returns the result and the number
+/// of the last write round.
 fn copy_beside_writes(disk: &TransientDisk, store: &KvStore) -> (io::Result<()>, u32) {
     let round = Cell::new(0);
     let copied = disk.copy_files(&|| {
@@ -81,7 +83,7 @@ fn files_continue_in_memory_while_the_volume_is_full() {
     let on_heap = || disk.memory.usage().unwrap().on_heap;
     write(&store, 0);
     assert_eq!(on_heap(), 0);
-    // The capacities make the volume end at different offsets of files and records.
+    // Vary the capacity so that the volume fills up at different offsets within files and records.
     for (round, capacity) in (0..20_000).step_by(997).enumerate() {
         real.set_capacity(capacity);
         write(&store, round as u32);

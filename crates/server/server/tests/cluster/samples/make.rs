@@ -1,7 +1,8 @@
-//! Writes the samples of this release. `PROGRAMS` names the directory of the shipped programs.
+//! Generates the compatibility samples for this release. `PROGRAMS` names the directory that
+//! contains the release binaries.
 //!
-//! Keys that begin with `old` are written before a restart: they are in the checkpoint and in the
-//! full backup. Those that begin with `new` are only in the logs.
+//! Keys prefixed with `old` are written before a restart, so they are in the checkpoint and in the
+//! full backup. Keys prefixed with `new` exist only in the logs.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +18,8 @@ use crate::all_types::{self, ask};
 
 const USER: &str = "reader on >secret ~* +@read";
 
-/// What `all_types::fill` lacks. `KEY` stands for the prefix, `MANY` for 2000 words, and `ARRAY` for
-/// these words as JSON.
+/// Write commands for the data that the shared `all_types` helpers do not cover. `KEY` is replaced
+/// by the key prefix, `MANY` by 2000 words, and `ARRAY` by those words as a JSON array.
 const WRITES: &[&str] = &[
     "SETRANGE KEY:long 200000 end",
     "SETRANGE KEY:long 70000 middle",
@@ -44,7 +45,8 @@ const WRITES: &[&str] = &[
     "EVAL redis.call('SELECT',3);return(redis.call('RPUSH','KEY:elsewhere',unpack(ARGV))) 0 MANY",
 ];
 
-/// Spaces separate the arguments, so a query has tabs.
+/// Read commands whose replies are recorded in the samples. Search queries use tabs, because spaces
+/// separate the arguments.
 const READS: &[&str] = &[
     "GET KEY:document:0",
     "GET KEY:document:300",
@@ -72,7 +74,8 @@ const READS: &[&str] = &[
 
 fn fill(site: &TestCluster, shape: Shape, prefix: &str) {
     let mut client = Client::new(site.addresses());
-    // Compaction compresses only strings, and only if they are a large part of a segment.
+    // Write many strings, because compaction compresses only strings, and only if they make up a
+    // large part of a segment.
     for number in 0..600 {
         let document = format!("name=user-{number}{}", ",city=Mumbai".repeat(20));
         ask(&mut client, &format!("SET {prefix}:document:{number} {document}"));
@@ -105,7 +108,7 @@ fn pack(site: &TestCluster, names: &[&str], sample: &Path) {
     succeed(tar.args(["-C", &beside(site, ".")]).args(names));
 }
 
-/// Waits until a continuous backup has all writes so far.
+/// Waits until the continuous backup at `url` contains all writes made so far.
 fn await_backup(url: &str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let moment = Timestamp(now.as_millis() as u64 + 50).to_string();

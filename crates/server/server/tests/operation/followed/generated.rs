@@ -1,4 +1,5 @@
-//! Random commands of the whole table run on one server, and a second one that follows it has the same data.
+//! Runs random write commands from the whole command table on a primary, and checks that its
+//! replica ends up with the same data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ use super::{client, info, run};
 use crate::operation::service::Service;
 
 const WRITES: &str = include_str!("writes.txt");
-/// Commands that write and are not in [`WRITES`], as they would leave little to compare.
+/// Write commands that are kept out of [`WRITES`], because running them often would leave little
+/// data to compare.
 const RARE: [&str; 6] = [
     "SWAPDB 0 1",
     "FUNCTION LOAD REPLACE #!lua\tname=one\nredis.register_function('one',function()return(1)end)",
@@ -18,14 +20,15 @@ const RARE: [&str; 6] = [
     "SWAPDB 1 0",
     "FLUSHALL",
 ];
-/// The first letters of keys. Keys with the same letter mostly have the same type.
+/// The first letters of the generated keys. Keys with the same letter usually have the same data
+/// type.
 const KINDS: [&str; 11] = ["b", "j", "s", "p", "l", "e", "h", "z", "g", "x", "y"];
 
 type Words = Vec<Vec<u8>>;
 
 struct Generator {
     random: fastrand::Rng,
-    /// A payload of `DUMP`.
+    /// A `DUMP` payload to substitute into generated commands.
     dump: Vec<u8>,
 }
 
@@ -50,7 +53,7 @@ impl Generator {
     }
 
     fn argument(&mut self, kind: &str) -> Words {
-        // Enough for a collection with a record for each element.
+        // Generate enough elements for the collection to switch to the large representation.
         let many = |each: &dyn Fn(usize) -> Vec<String>| {
             (0..140).flat_map(each).map(String::into_bytes).collect()
         };
@@ -77,7 +80,7 @@ impl Generator {
         vec![word.into_bytes()]
     }
 
-    /// A command, a transaction or a script.
+    /// Generates the requests for one random command, transaction or script.
     fn step(&mut self) -> Vec<Words> {
         match self.random.u8(..30) {
             0 => vec![self.expand("SELECT 0|0|0|1")],
@@ -103,7 +106,8 @@ fn send(client: &mut Connection, commands: &[Words]) -> Vec<Value> {
     commands.iter().map(|_| client.recv_response().unwrap()).collect()
 }
 
-/// Leaves out what a replica of Redis does not have either: the times of consumers, and the layout of entries.
+/// Strips the stream details that Redis does not replicate either: consumer timestamps and the
+/// internal layout of entries.
 fn comparable(value: Value) -> Value {
     let Value::Array(items) = value else { return value };
     let is_local = |item: &Value| {
@@ -115,7 +119,7 @@ fn comparable(value: Value) -> Value {
     Value::Array(kept.map(|at| comparable(items[at].clone())).collect())
 }
 
-/// All data of a server.
+/// Returns all of a server's keys and function libraries in a form that can be compared.
 fn contents(client: &mut Connection) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     all.insert("functions".to_owned(), format!("{:?}", run::<Value>(client, "FUNCTION LIST")));
@@ -150,7 +154,8 @@ fn every_command_that_writes_is_generated() {
     let writes: Vec<String> = run(&mut client(&service), "COMMAND LIST FILTERBY ACLCAT write");
     let text = format!("{WRITES} {}", RARE.join(" ")).to_lowercase();
     let words: BTreeSet<&str> = text.split(['|', ' ', '\n']).collect();
-    // They are for clusters, or write the same record as `FUNCTION LOAD`.
+    // These commands are exempt because they are cluster-only or write the same record as
+    // `FUNCTION LOAD`.
     let others = ["cluster|repair", "restore-asking", "function|delete", "function|restore"];
     let is_missing = |name: &&String| {
         let is_other = others.contains(&name.as_str()) || name.starts_with("ft.");
@@ -160,7 +165,7 @@ fn every_command_that_writes_is_generated() {
     assert_eq!(writes.iter().filter(is_missing).collect::<Vec<_>>(), [""; 0]);
 }
 
-/// `SEED=n` runs other commands.
+/// Set `SEED=n` to generate a different sequence of commands.
 #[test]
 fn a_replica_has_the_same_data_after_any_commands() {
     compare_with_replica("0s");
@@ -184,10 +189,12 @@ fn compare_with_replica(changes_keep: &str) {
     let mut connections = None;
     for round in 0..32 {
         if round == 5 {
-            // The snapshot is taken and sent during the next writes.
+            // Start replicating now, so that the snapshot is taken and sent concurrently with the
+            // next writes.
             let () = run(&mut readers[1], &format!("REPLICAOF 127.0.0.1 {}", source.port));
         }
-        // With `always`, batches are in flight while later commands run.
+        // Use `durability always` in some rounds, so that batches are still in flight while later
+        // commands run.
         source.set("durability", if round % 4 == 1 { "always" } else { "os" }).unwrap();
         let mut commands: Vec<Words> = (0..80).flat_map(|_| generator.step()).collect();
         if round >= 8 && round % 4 == 0 {
@@ -198,7 +205,8 @@ fn compare_with_replica(changes_keep: &str) {
             continue;
         }
         eventually("the replica has all", || run::<u8>(&mut writer, "WAIT 1 1000") == 1);
-        // A replica that refuses a command connects again, and a snapshot would hide the difference.
+        // Check that the replica has not reconnected. It does so after rejecting a command, and the
+        // new snapshot would hide the divergence.
         let now = info(&mut writer, "total_connections_received");
         assert_eq!(connections.get_or_insert_with(|| now.clone()), &now, "round {round}");
         let [wanted, found] = readers.each_mut().map(contents);

@@ -1,4 +1,4 @@
-//! With `changes-keep`, replicas resume from the change stream.
+//! Tests that with `changes-keep`, replicas can resume replication from the change stream.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -9,7 +9,8 @@ use super::{Replica, client, eventually, info, run};
 use crate::operation::service::Service;
 
 fn start(directory: &Path, keep: &str) -> Service {
-    // A heartbeat would move the offsets, and these replicas send none of their own.
+    // Use very long intervals, because a primary's ping would advance the offsets and the fake
+    // replicas send no heartbeats.
     let settings =
         [("changes-keep", keep), ("repl-ping-replica-period", "3000"), ("repl-timeout", "6000")];
     Service::open_in(directory, Sources::default(), &settings).unwrap()
@@ -20,13 +21,14 @@ fn send(service: &Service, lines: &str) {
     lines.split(", ").for_each(|line| drop(run::<redis::Value>(&mut user, line)));
 }
 
-/// The new connection of a replica; `None` if it cannot continue.
+/// Attempts a partial resynchronization from `offset`. Returns the new connection, or `None` if the
+/// server cannot resume.
 fn resume(service: &Service, id: &str, offset: usize) -> Option<Replica> {
     let (replica, answer) = Replica::connect(service, &format!("{id} {}", offset + 1));
     Some(Replica { id: answer.strip_prefix("+CONTINUE ")?.to_owned(), offset, ..replica })
 }
 
-/// Ends a server whose replica has got one write.
+/// Starts a server, replicates one write, and shuts the server down. Returns the replica.
 fn followed_until_the_end(directory: &Path) -> Replica {
     let service = start(directory, "1h");
     let mut replica = Replica::begin(&service);
@@ -65,7 +67,8 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
     for (at, (offset, _)) in stream.iter().enumerate() {
         let first = resume(&service, &old.id, *offset).unwrap();
         assert_ne!(first.id, old.id);
-        // The connection breaks once the replica has the new id.
+        // Resume again, as if the connection had broken just after the replica learned the new
+        // replication ID.
         let mut replica = resume(&service, &first.id, *offset).unwrap();
         stream[at..].iter().for_each(|(_, command)| replica.expect(command));
         replicas.push(replica);
@@ -105,7 +108,7 @@ fn a_replica_with_a_write_that_the_store_lacks_gets_a_snapshot() {
     send(&service, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
     let restored = start(&copy, "1h");
-    // Another write ends at the same offset.
+    // Make a different write on the restored copy that ends at the same replication offset.
     send(&restored, "SET a 2");
     assert!(resume(&restored, &replica.id, replica.offset).is_none());
     assert!(resume(&restored, &replica.id, 1 << 40).is_none());

@@ -1,4 +1,4 @@
-//! `CLIENT KILL`: by address, as once, or by filters that all have to match.
+//! `CLIENT KILL`, in both its legacy single-address form and its form with filters.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use aryavarth_types::integer;
 use super::{Kind, present};
 use crate::run::ServerContext;
 
-/// Whether the calling client is killed, too, if it matches.
+/// Whether the calling client is also killed if it matches the filter (`SKIPME`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Oneself {
     #[default]
@@ -19,7 +19,7 @@ enum Oneself {
     Included,
 }
 
-/// All given conditions must match.
+/// The filters of `CLIENT KILL`. A client is killed only if it matches all that are set.
 #[derive(Default, PartialEq)]
 struct Filter {
     id: Option<ClientId>,
@@ -109,9 +109,10 @@ fn parse_age(value: &[u8]) -> Result<Duration, CommandError> {
     }
 }
 
-/// Kills matching clients. Returns how many.
+/// Kills the clients that match `filter`, and returns how many there were.
 fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
-    // Only the socket to the source is closed, so that what has arrived is applied.
+    // For `TYPE master`, close only the socket to the replication source, so that data already
+    // received is still applied.
     if *filter
         == (Filter { kind: Some(Kind::Master), oneself: filter.oneself, ..Filter::default() })
     {
@@ -123,7 +124,7 @@ fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
         if client.id() != cx.session.client().id() {
             cx.server().workers.kill(client);
         } else if filter.oneself == Oneself::Included {
-            // The client still gets the reply.
+            // Close the caller's own connection gracefully, so that it still receives the reply.
             cx.session.close();
         } else {
             continue;

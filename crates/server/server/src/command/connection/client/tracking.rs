@@ -92,7 +92,7 @@ fn check(options: &Options<'_>, current: Option<TrackingMode>) -> Result<Caching
     }
 }
 
-/// Refuses prefixes that begin with each other: the client would be notified twice.
+/// Rejects overlapping prefixes, which would cause duplicate invalidations.
 fn check_prefixes(known: &BTreeSet<Arc<[u8]>>, new: &[&[u8]]) -> CommandResult {
     let mut checked = BTreeSet::new();
     for prefix in new {
@@ -107,8 +107,9 @@ fn check_prefixes(known: &BTreeSet<Arc<[u8]>>, new: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-/// A member of a set that begins with `prefix`, or with which `prefix` begins. No two members of the
-/// set do that, except with the empty one. So only that and the neighbours of `prefix` can.
+/// Finds a member of `set` that is a prefix of `prefix` or starts with it. Apart from the empty
+/// prefix, members never overlap each other, so only the empty prefix and the two neighbors of
+/// `prefix` need checking.
 fn overlapping<'s, T: Borrow<[u8]> + Ord>(set: &'s BTreeSet<T>, prefix: &[u8]) -> Option<&'s [u8]> {
     let text = |member: &'s T| -> &'s [u8] { member.borrow() };
     let until: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Included(prefix));

@@ -1,5 +1,5 @@
-//! `DEBUG POPULATE`: creates many strings. A job sends them as ordinary commands, one batch at a time, so
-//! they are durable and replicated, and other clients are served meanwhile.
+//! `DEBUG POPULATE`, which creates many string keys. A background job writes them in batches of
+//! ordinary commands, so they are durable and replicated, and other clients continue to be served.
 
 use std::io;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ fn parse_amount(text: &[u8]) -> Result<usize, CommandError> {
 struct Strings {
     count: usize,
     prefix: Vec<u8>,
-    /// The length to which each value is cut or padded, unless it is 0.
+    /// The length to which each value is truncated or padded, or 0 to leave it unchanged.
     size: usize,
 }
 
@@ -91,7 +91,7 @@ impl Strings {
     }
 }
 
-/// The client that has asked for the strings.
+/// The client that issued `DEBUG POPULATE`.
 #[derive(Clone, Copy)]
 struct Asker<'a> {
     server: &'a Arc<Server>,
@@ -100,13 +100,15 @@ struct Asker<'a> {
 }
 
 impl Asker<'_> {
-    /// The server trusts its own commands, so the limits of a client are checked here.
+    /// Enforces the restrictions on client writes, which the job's internal commands would
+    /// otherwise bypass.
     fn check_may_write(&self) -> CommandResult {
         self.server.check_writable(self.sender)?;
         if self.has_ended() {
             Err(DISCONNECTED)
         } else if self.server.clients.pause().until(|| true).is_some() {
-            // It cannot wait: the command that has paused the writes waits for this job.
+            // Waiting here would deadlock, because the command that paused writes is waiting for
+            // this job.
             Err(PAUSED)
         } else if self.server.lacks_replicas() {
             Err(NO_REPLICAS)

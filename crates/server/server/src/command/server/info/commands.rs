@@ -1,4 +1,4 @@
-//! `INFO`: statistics of commands and errors.
+//! The `INFO` sections with command and error statistics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,7 +12,7 @@ use super::process::percentile;
 use crate::command::registry;
 use crate::server::Server;
 
-/// `# Stats`
+/// Writes the `Stats` section of `INFO`.
 pub(super) fn stats(page: &mut Page, server: &Server) {
     let stats = &server.stats;
     let store = server.data.store_stats();
@@ -89,13 +89,13 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("aryavarth_memory_hit_ratio", format_args!("{ratio:.4}"));
 }
 
-/// The commands that clients have sent, with their totals.
+/// Returns the name and statistics of each command that clients have sent at least once.
 fn asked_for(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
     let all = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
     all.filter(|(_, totals)| totals.calls > 0 || totals.rejected > 0)
 }
 
-/// `# Commandstats`
+/// Writes the `Commandstats` section of `INFO`.
 pub(super) fn command_stats(page: &mut Page, server: &Server) {
     page.heading("Commandstats");
     for (name, totals) in asked_for(&server.stats) {
@@ -111,7 +111,7 @@ pub(super) fn command_stats(page: &mut Page, server: &Server) {
     }
 }
 
-/// `# Errorstats`
+/// Writes the `Errorstats` section of `INFO`.
 pub(super) fn error_stats(page: &mut Page, server: &Server) {
     page.heading("Errorstats");
     for (code, count) in server.stats.errors() {
@@ -119,7 +119,7 @@ pub(super) fn error_stats(page: &mut Page, server: &Server) {
     }
 }
 
-/// `# Latencystats`
+/// Writes the `Latencystats` section of `INFO`.
 pub(super) fn latency_stats(page: &mut Page, server: &Server) {
     page.heading("Latencystats");
     let config = server.config.current();

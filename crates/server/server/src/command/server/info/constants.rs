@@ -23,14 +23,14 @@ pub(super) const INFO: &[(&str, &str, &str)] = &[
     ("cpu", "used_cpu_user_children", "0.000000"),
 ];
 
-/// The constant integers of `MEMORY STATS`.
+/// The integer fields of `MEMORY STATS` that have a fixed value.
 pub(crate) const MEMORY_STATS: [(&str, u64); 3] =
     [("startup.allocated", 0), ("cluster.links", 0), ("allocator-rss.bytes", 0)];
 
-/// The constant ratio of `MEMORY STATS`.
+/// The ratio field of `MEMORY STATS` that has a fixed value.
 pub(crate) const MEMORY_STATS_RATIO: (&str, f64) = ("allocator-rss.ratio", 1.0);
 
-/// The constant integer that `MEMORY STATS` has for each database.
+/// The per-database field of `MEMORY STATS` that has a fixed value.
 pub(crate) const MEMORY_STATS_OF_DATABASE: (&str, i64) = ("overhead.hashtable.expires", 0);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `INFO`: the process, its clients, its memory and its CPU time.
+//! The `INFO` sections about the process: server details, clients, memory and CPU time.
 
 use aryavarth_base::clock;
 use aryavarth_os::{process, service_manager, system};
@@ -11,11 +11,11 @@ use crate::memory_report::MemoryReport;
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
 
-/// Checks of connections a second, by each worker.
+/// How many times per second each worker checks its connections, reported as `hz`.
 const TICKS: u32 = 10;
 const SECONDS_A_DAY: u64 = 24 * 60 * 60;
 
-/// `# Server`
+/// Writes the `Server` section of `INFO`.
 pub(super) fn server(page: &mut Page, server: &Server) {
     let config = server.config.current();
     let up = clock::monotonic().saturating_sub(server.instance.started).as_secs();
@@ -59,7 +59,7 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     }
 }
 
-/// An address in the format of Redis.
+/// Formats a listening address like the `listener` fields in Redis's `INFO`.
 fn listener(address: &str) -> String {
     match address.rsplit_once(':').filter(|_| !address.starts_with('/')) {
         Some((host, port)) => {
@@ -69,7 +69,7 @@ fn listener(address: &str) -> String {
     }
 }
 
-/// `# Clients`
+/// Writes the `Clients` section of `INFO`.
 pub(super) fn clients(page: &mut Page, server: &Server) {
     let all = server.clients.all();
     let buffers = server.clients.largest_recent_buffers();
@@ -89,7 +89,7 @@ pub(super) fn clients(page: &mut Page, server: &Server) {
     page.line("total_blocking_keys_on_nokey", page.keys_awaited_by_groups);
 }
 
-/// `# Memory`
+/// Writes the `Memory` section of `INFO`.
 pub(super) fn memory(page: &mut Page, server: &Server) {
     let store = server.data.store_stats();
     let catalog = server.known_catalog();
@@ -145,7 +145,7 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{:.2}%", 100.0 * part as f64 / whole)
 }
 
-/// `# CPU`
+/// Writes the `CPU` section of `INFO`.
 pub(super) fn cpu(page: &mut Page, _: &Server) {
     let time = process::cpu_time();
     page.heading("CPU");
@@ -153,7 +153,7 @@ pub(super) fn cpu(page: &mut Page, _: &Server) {
     page.line("used_cpu_user", format_args!("{:.6}", time.user.as_secs_f64()));
 }
 
-/// The value below which this part of the values in a histogram is, interpolated within its bucket.
+/// Returns the `part` quantile (from 0 to 1) of a histogram, interpolated within its bucket.
 pub(super) fn percentile(buckets: &[u64], part: f64) -> f64 {
     let total: u64 = buckets.iter().sum();
     let wanted = part * total as f64;

@@ -1,4 +1,4 @@
-//! `INFO`: the store, replication and the cluster.
+//! The `INFO` sections about persistence, replication, the cluster and the keyspace.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ use crate::proxy::replicated::{Followed, SHARD};
 use crate::psync::replica::{self, LinkState, Source};
 use crate::server::Server;
 
-/// `# Persistence`
+/// Writes the `Persistence` section of `INFO`.
 pub(super) fn persistence(page: &mut Page, server: &Server) {
     let checkpoints = &server.checkpoints;
     let store = server.data.store_stats();
@@ -50,7 +50,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     let current_seconds = checkpoints.current_seconds().map_or(-1, u64::cast_signed);
     page.line("rdb_current_bgsave_time_sec", current_seconds);
     page.line("rdb_saves", checkpoints.count());
-    // Scripts choose by it which files to copy.
+    // Backup scripts use `aof_enabled` to decide which files to copy.
     let appends = server.cluster.is_some() || server.config.current().appendonly == Switch::Yes;
     page.line("aof_enabled", u8::from(appends));
     let rewrites = server.primary.rewrites.status();
@@ -113,7 +113,8 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     }
 }
 
-/// `# Replication`: in a cluster, the followers of the shards that this node leads.
+/// Writes the `Replication` section of `INFO`. In a cluster, it lists the followers of the shards
+/// that this node leads.
 pub(super) fn replication(page: &mut Page, server: &Server) {
     let mut following = Following::of(server.cluster.as_deref(), &server.primary.feed);
     page.heading("Replication");
@@ -158,7 +159,7 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
     page.line("repl_backlog_histlen", feed.map_or(0, |it| it.kept));
 }
 
-/// The leader of the replicated server that this node follows.
+/// Writes the replication fields for a node that follows the leader of a replicated server.
 fn leader(page: &mut Page, followed: &Followed) {
     let (host, port) = followed.host_and_port();
     let is_up = followed.leader.is_some();
@@ -171,12 +172,12 @@ fn leader(page: &mut Page, followed: &Followed) {
     page.line("slave_read_repl_offset", followed.offset);
     page.line("slave_repl_offset", followed.offset);
     page.line("slave_priority", 100);
-    // Writes are passed on to the leader.
+    // A follower is not read-only, because it forwards writes to the leader.
     page.line("slave_read_only", 0);
     page.line("replica_announced", 1);
 }
 
-/// The Redis that the server follows.
+/// Writes the replication fields for a server that follows a Redis primary.
 fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     let link = followed.link();
     let offset = server.replica.offset(followed).unwrap_or(0);
@@ -234,7 +235,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     }
 }
 
-/// `# Cluster`
+/// Writes the `Cluster` section of `INFO`.
 pub(super) fn cluster(page: &mut Page, server: &Server) {
     page.heading("Cluster");
     page.line("cluster_enabled", u8::from(server.data.is_sharded()));
@@ -254,11 +255,12 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
     page.line("aryavarth_cluster_led", led);
     page.line("aryavarth_cluster_followed", followed);
     page.line("aryavarth_cluster_leaderless", leaderless);
-    // Each election begins a term, even without a winner.
+    // The sum of terms counts elections, because each one starts a new term even if it has no
+    // winner.
     page.line("aryavarth_cluster_terms", terms.sum::<u64>());
 }
 
-/// `# Keyspace`
+/// Writes the `Keyspace` section of `INFO`.
 pub(super) fn keyspace(page: &mut Page, server: &Server) {
     let counts = all_keys::key_counts(&server.data, page.accuracy);
     key_counts(page, counts);

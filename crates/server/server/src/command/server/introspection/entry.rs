@@ -1,4 +1,4 @@
-//! The ten fields of a command in `COMMAND INFO`.
+//! Writes the ten fields that describe a command in `COMMAND INFO`:
 //!
 //! ```text
 //!  name  arity  {flags}  first  last  step  {categories}  {tips}  {key specifications}  [subcommands]
@@ -9,7 +9,7 @@ use aryavarth_resp::Reply;
 
 use crate::command::Registered;
 
-/// Writes the fields, including those of the subcommands.
+/// Writes a command's `COMMAND INFO` entry, including the entries of its subcommands.
 pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     let range = spec.key_range();
     reply.array(10);
@@ -33,7 +33,7 @@ pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     spec.subcommands().iter().for_each(|sub| write(reply, sub));
 }
 
-/// Writes a set of words.
+/// Writes a set of simple strings.
 pub(super) fn write_words<'w>(reply: &mut Reply<'_>, words: impl Iterator<Item = &'w str>) {
     let words: Vec<&str> = words.collect();
     reply.set(words.len());
@@ -83,7 +83,8 @@ fn write_search(reply: &mut Reply<'_>, kind: &str, fields: &[(&str, i64)]) {
     }
 }
 
-/// Begins a search with this many fields.
+/// Starts the `begin_search` or `find_keys` part of a key specification. The caller must write
+/// `fields` entries next.
 fn search(reply: &mut Reply<'_>, kind: &str, fields: usize) {
     reply.map(2);
     reply.field("type").bulk(kind.as_bytes());

@@ -5,7 +5,7 @@ use aryavarth_resp::Reply;
 
 use crate::command::Registered;
 
-/// Writes the name of a command and the map.
+/// Writes a command's name followed by its documentation map.
 pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     let docs = &spec.docs;
     let texts = [

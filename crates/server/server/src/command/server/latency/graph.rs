@@ -1,4 +1,5 @@
-//! `LATENCY GRAPH`: the delays of an event as columns of characters, the newest at the right.
+//! Draws `LATENCY GRAPH`, a text bar chart of an event's latency samples with the newest on the
+//! right.
 //!
 //! ```text
 //!     #        each column a delay; its top stands for a height that is not a whole line
@@ -11,12 +12,12 @@
 
 use aryavarth_connections::stats::latency::Series;
 
-/// Lines of the columns.
+/// Height of the chart, in lines.
 const HEIGHT: u64 = 4;
-/// The characters of the parts of a line, from low to high.
+/// The characters that represent increasing bar heights within one line.
 const PARTS: [char; 3] = ['_', 'o', '#'];
 
-/// Draws the delays; `now` is in seconds since 1970.
+/// Draws the chart of an event's samples. `now` is in seconds since the Unix epoch.
 pub(super) fn draw(event: &str, series: &Series, now: u64) -> String {
     let samples = &series.samples;
     let low = samples.iter().map(|sample| sample.millis).min().unwrap_or(0);
@@ -52,7 +53,7 @@ fn push_line(text: &mut String, line: String) {
     text.push('\n');
 }
 
-/// A time in its largest unit: `7s`, `3m`, `2h`, `5d`.
+/// Formats a duration in its largest whole unit, such as `7s`, `3m`, `2h` or `5d`.
 fn ago(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),

@@ -1,20 +1,25 @@
-//! The feed: the committed changes of a single or replicated server as commands of Redis, for replicas that follow it.
+//! The replication feed: the committed changes of a standalone or replicated server, expressed as
+//! Redis commands for its replicas.
+//!
+//! Commands attach notes to their batch that describe each change. When the batch commits, the
+//! notes are translated into commands and appended to a backlog, which each replica reads at its
+//! own offset.
 //!
 //! ```text
 //!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
 //!                                                  └ a record without a note: its whole value
 //! ```
 //!
-//! The feed is off until the first replica asks for it. With `changes-keep`, it is [`stored`]: the
-//! backlog is then only the end of the change stream. On a replica, the backlog has the bytes of the source
-//! instead: see [`relay`].
+//! The feed is disabled until the first replica asks for it. With `changes-keep`, the feed is
+//! [`stored`], and the backlog is just the tail of the change stream. On a replica, the backlog
+//! holds the bytes received from the source instead; see [`relay`].
 //!
 //! # Invariants
-//! - Batches are added while their queue is locked, so in the order of their commits.
-//! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
-//!   another id, and each replica needs a snapshot again.
-//! - On a replicated server, the feed ends with the term of its leader: it does not get the batches of other
-//!   leaders.
+//! - Batches are added while their queue is locked, so they appear in commit order.
+//! - A replication ID and an offset identify one state of the data. If a change cannot be expressed
+//!   as commands, the feed gets a new ID and every replica needs a new snapshot.
+//! - On a replicated server, the feed ends with its leader's term, because it does not receive
+//!   other leaders' batches.
 
 mod progress;
 mod reading;
@@ -47,9 +52,9 @@ use self::stored::Stored;
 use self::tap::Tap;
 use crate::psync::position::Position;
 
-/// Maximum number of replicas. Each has a thread.
+/// Maximum number of replicas, each of which needs its own thread.
 const MAX_REPLICAS: usize = 32;
-/// Maximum number of bytes that a replica may lag, besides those of `repl-backlog-size`.
+/// Maximum number of bytes by which a replica may lag beyond `repl-backlog-size`.
 const MAX_LAG: u64 = 256 << 20;
 
 pub(crate) struct Feed {
@@ -59,84 +64,89 @@ pub(crate) struct Feed {
     history: Mutex<History>,
     /// Notified when the backlog grows, and when a replica changes its phase.
     grown: Condvar,
-    /// Notified when a `WAIT` may be over.
+    /// Notified when a `WAIT` command may be able to complete.
     acknowledged: Condvar,
-    /// `min-replicas-to-write`.
+    /// Number of up-to-date replicas required to accept writes (`min-replicas-to-write`).
     required: AtomicUsize,
     /// Number of replicas that lag at most `min-replicas-max-lag`.
     timely: AtomicUsize,
 }
 
-/// The options of Redis for replicas.
+/// The Redis replication settings that apply to the feed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Settings {
     pub backlog_size: u64,
-    /// How long the feed stays on without a replica. Zero for ever.
+    /// How long the feed stays enabled without any replica. Zero means forever.
     pub backlog_time: Duration,
     pub ping_period: Duration,
     pub timeout: Duration,
-    /// Zero switches `min-replicas-to-write` off.
+    /// The value of `min-replicas-max-lag`. Zero disables `min-replicas-to-write`.
     pub max_lag: Duration,
 }
 
 struct History {
-    /// 40 hexadecimal digits.
+    /// The current replication ID, as 40 hexadecimal digits.
     id: String,
-    /// The last id that the feed has chosen itself. A stored feed has that of the change stream.
+    /// The last replication ID that the feed generated itself. A stored feed uses the change
+    /// stream's ID instead.
     own_id: String,
-    /// The history that this one continues.
+    /// The earlier replication history that this one continues, if any.
     previous: Option<Previous>,
-    /// Whether a replica has learned `id`.
+    /// Whether any replica has been told the current replication ID.
     is_id_known: bool,
-    /// While the feed relays the stream of a source: the offset up to which the data has it.
+    /// The offset up to which the source's stream has been applied, or `None` if the feed is not
+    /// relaying a source.
     relayed: Option<u64>,
-    /// `None` while the feed is only in memory.
+    /// The state used while the feed is persisted in the change stream, or `None` if it is only in
+    /// memory.
     stored: Option<Stored>,
-    /// The offset at which the feed has joined the change stream. Any earlier write may lie just before it.
+    /// The offset at which the feed joined the change stream. A replica must reach this offset
+    /// before any earlier write counts as acknowledged.
     joined_at: u64,
     /// The term in which this node leads a replicated server.
     term: Option<Term>,
     backlog: Backlog,
     /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
     changed_until: u64,
-    /// The offset after the last deadline of a field that only some replicas may get.
+    /// The offset after the last hash field expiration in the feed, which not all replicas support.
     field_deadlines_until: u64,
-    /// The keyspace of the database that the last `SELECT` has named.
+    /// The keyspace of the database chosen by the last `SELECT` in the feed.
     selected: Option<KeyspaceNumber>,
-    /// Set while one command stands for all batches, see [`Feed::described_as`].
+    /// Set while committed batches are ignored because a single command represents them. See
+    /// [`Feed::described_as`].
     skips_batches: bool,
-    /// See [`Feed::close`].
+    /// Whether the feed has been closed for shutdown. See [`Feed::close`].
     is_closed: bool,
     replicas: Vec<Progress>,
     tap: Option<Tap>,
-    /// The clients that have begun to wait since [`Feed::await_news`].
+    /// The `WAIT` commands that have arrived since the last call to [`Feed::await_news`].
     waits: Vec<Wait>,
-    /// Whether a `WAIT` may be over.
+    /// Whether something has happened that may complete a `WAIT` command.
     has_news: bool,
-    /// When there was a replica last, by the monotonic clock.
+    /// When a replica was last connected, on the monotonic clock.
     last_followed: Duration,
     settings: Settings,
     format: ReplicaFormat,
-    /// Number of bytes beyond the backlog's size at which a replica is dropped.
+    /// How many bytes a replica may lag beyond the backlog size before it is dropped.
     max_lag: u64,
 }
 
 /// The state of the feed, for `INFO` and `ROLE`.
 pub(crate) struct Status {
     pub id: String,
-    /// The end of the history that this one continues.
+    /// The final position of the previous replication history, if the current one continues it.
     pub previous: Option<Position>,
     pub offset: u64,
-    /// Number of bytes before `offset` that are kept.
+    /// Number of bytes before `offset` that are still in the backlog.
     pub kept: u64,
     pub backlog_size: u64,
-    /// Bytes of memory of the backlog, which exceeds its size while a replica lags.
+    /// Memory used by the backlog, in bytes. This exceeds the configured size while a replica lags.
     pub memory: u64,
     pub replicas: Vec<Progress>,
 }
 
 impl Feed {
-    /// `id` must be random.
+    /// Creates a feed with the given replication ID, which must be random.
     pub fn new(
         store: KvStore,
         databases: Arc<Databases>,
@@ -181,7 +191,7 @@ impl Feed {
         feed
     }
 
-    /// Applies the settings.
+    /// Applies the replication settings from `config`.
     pub fn configure(&self, config: &Config) {
         let mut history = self.history.lock();
         let before = std::mem::replace(&mut history.format, config.replica_format);
@@ -204,13 +214,14 @@ impl Feed {
         self.history.lock().settings
     }
 
-    /// Whether a replica follows, or may come back.
+    /// Returns whether the feed is recording changes, because a replica is connected or may
+    /// reconnect.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.observed.is_feed_on()
     }
 
-    /// Whether the id and the offset name the state of the data.
+    /// Returns whether the replication ID and offset identify the current state of the data.
     pub fn has_history(&self) -> bool {
         self.has(&self.history.lock())
     }
@@ -219,7 +230,7 @@ impl Feed {
         self.is_on() || history.relayed.is_some()
     }
 
-    /// Number of replicas that are missing for `min-replicas-to-write`.
+    /// Returns how many more replicas are needed to satisfy `min-replicas-to-write`.
     #[inline]
     pub fn missing_replicas(&self) -> usize {
         self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
@@ -247,7 +258,8 @@ impl Feed {
         }
     }
 
-    /// Drops all later signals, so that the replicas can reach the last offset before a shutdown.
+    /// Discards all further `PING`, `PUBLISH` and similar commands, so that the replicas can reach
+    /// the final offset before a shutdown.
     pub fn close(&self) {
         self.history.lock().is_closed = true;
     }
@@ -262,14 +274,14 @@ impl Feed {
         }
     }
 
-    /// Asks the replicas how much they have.
+    /// Asks all replicas to acknowledge their current offset.
     pub fn ask_replicas(&self) {
         let request = cmd("REPLCONF").arg("GETACK").arg("*").packed();
         self.add_signal(&mut self.history.lock(), &request);
     }
 
-    /// Sets the term in which this node leads a replicated server; `None`: it does not. A change switches
-    /// the feed off, and drops all replicas.
+    /// Sets the term in which this node leads a replicated server, or `None` if it is not the
+    /// leader. Any change disables the feed and drops all replicas.
     pub fn set_term(&self, term: Option<Term>) {
         let mut history = self.history.lock();
         if std::mem::replace(&mut history.term, term) != term && self.is_on() {
@@ -279,11 +291,12 @@ impl Feed {
         }
     }
 
-    /// Runs `work`, for whose batches these commands stand, unless the feed is stored.
-    /// The caller must have locked all keys.
+    /// Runs `work` and replicates it as `commands` instead of as its individual batches, unless the
+    /// feed is stored. The caller must have locked all keys.
     ///
     /// # Errors
-    /// That of `work`. A part of it may be done then, so replicas need a snapshot.
+    /// Returns the error from `work`. Because the work may have been partly done, replicas then
+    /// need a snapshot.
     pub fn described_as<E>(
         &self,
         commands: &[Command],
@@ -305,7 +318,8 @@ impl Feed {
         outcome
     }
 
-    /// Drops all replicas. They need a snapshot.
+    /// Starts a new replication history, dropping all replicas and forcing a full
+    /// resynchronization.
     pub fn restart(&self, why: &'static str) {
         let mut history = self.history.lock();
         if self.has(&history) {
@@ -321,7 +335,8 @@ impl Observer for Feed {
         if history.skips_batches || !self.is_on() {
             return;
         }
-        // A batch whose outcome is unknown has its span, but no description.
+        // A batch whose outcome is unknown contains a change stream span but is marked as
+        // undescribed, so its span is not used.
         let may_have_span = history.stored.is_some() && notes != [Note::Undescribed];
         let before = history.backlog.end();
         if let Some(span) = may_have_span.then(|| Span::of(batch)).flatten() {
@@ -345,7 +360,7 @@ impl History {
         self.replicas.iter_mut().find(|replica| replica.client.id() == client)
     }
 
-    /// Appends the changes of a batch that has no span.
+    /// Translates and appends the changes of a batch that has no span in the change stream.
     fn append_changes(
         &mut self,
         store: &KvStore,
@@ -397,7 +412,8 @@ impl History {
         self.trim();
     }
 
-    /// Drops the replicas that lag too much, and frees what no replica needs.
+    /// Drops the replicas that lag too far behind, and frees the part of the backlog that is no
+    /// longer needed.
     fn trim(&mut self) {
         self.fill_tap();
         let end = self.backlog.end();
@@ -409,11 +425,13 @@ impl History {
                 false => needed = needed.min(replica.sent),
             }
         }
-        // A snapshot begins at the offset of the data.
+        // Keep any relayed bytes that have not been applied yet, because a new snapshot would start
+        // at the applied offset.
         self.backlog.free_before(needed.min(self.relayed.unwrap_or(u64::MAX)));
     }
 
-    /// Such a replica would ignore the deadlines. It learns the reason when it asks for a snapshot.
+    /// Drops the replicas that might ignore hash field expirations. They are told the reason when
+    /// they ask for a snapshot.
     fn drop_replicas_without_field_deadlines(&mut self) {
         self.field_deadlines_until = self.backlog.end();
         let lacks_them = |it: &&mut Progress| it.format.is_none() && it.phase.needs_backlog();
@@ -423,7 +441,7 @@ impl History {
         }
     }
 
-    /// Begins another history, which no replica can continue.
+    /// Starts a new replication history, from which no existing replica can resume.
     fn restart(&mut self, why: &'static str) {
         self.id = self.next_own_id();
         (self.stored, self.previous, self.relayed) = (None, None, None);
@@ -449,7 +467,8 @@ impl History {
         }
     }
 
-    /// Whether replicas get other commands than those of the change stream, or of a source.
+    /// Returns whether commands are downgraded for older replicas, and so differ from those in the
+    /// change stream or from the source.
     fn has_older_format(&self) -> bool {
         matches!(self.format, ReplicaFormat::Redis6 | ReplicaFormat::Redis7)
     }

@@ -1,4 +1,4 @@
-//! How far each replica is, and the clients that wait for replicas.
+//! Tracks the progress of each replica, and the clients that are waiting for replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,15 +13,16 @@ use super::{Feed, History, MAX_LAG};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// It has no place in the feed yet.
+    /// The replica is registered but has no offset in the feed yet.
     Admitted,
-    /// It receives a snapshot, or stored changes.
+    /// The replica is receiving a snapshot, or changes replayed from the change stream.
     Snapshot,
-    /// It has a snapshot of unknown length, and gets nothing more before it acknowledges that.
+    /// The replica has been sent a snapshot of unannounced length, and gets nothing more until it
+    /// acknowledges it.
     Loading,
-    /// It receives the stream.
+    /// The replica is receiving the live stream.
     Online,
-    /// Its connection must be closed, for this reason.
+    /// The replica's connection must be closed for the given reason.
     Dropped(&'static str),
 }
 
@@ -35,22 +36,23 @@ impl Phase {
     }
 }
 
-/// A replica.
+/// The replication state of one connected replica.
 #[derive(Clone)]
 pub(crate) struct Progress {
     pub client: Arc<Client>,
-    /// The host that it has announced instead of the address of its connection.
+    /// The host that the replica announced, to be reported instead of its connection's address.
     pub host: Option<Box<str>>,
-    /// The port on which it listens; 0 if it has announced none.
+    /// The port on which the replica listens, or 0 if it has not announced one.
     pub port: u16,
-    /// See [`Announced::format`](aryavarth_connections::session::Announced::format).
+    /// The RDB format that the replica announced. See
+    /// [`Announced::format`](aryavarth_connections::session::Announced::format).
     pub(super) format: Option<Format>,
     pub phase: Phase,
-    /// Whether it must send `REPLCONF ACK` within `repl-timeout`.
+    /// Whether the replica must send `REPLCONF ACK` within `repl-timeout`.
     pub acknowledges: bool,
-    /// The offset up to which its thread has taken the stream.
+    /// The offset up to which the replica's sender thread has read the stream.
     pub(super) sent: u64,
-    /// The offset that it has acknowledged last, and when, by the monotonic clock.
+    /// The replica's last acknowledged offset, and when it arrived on the monotonic clock.
     pub(super) acknowledged: Option<(u64, Duration)>,
 }
 
@@ -68,12 +70,13 @@ impl Progress {
         }
     }
 
-    /// The offset that it has acknowledged.
+    /// Returns the offset that the replica has acknowledged, or 0 if it has sent no
+    /// acknowledgement.
     pub fn offset(&self) -> u64 {
         self.acknowledged.map_or(0, |(offset, _)| offset)
     }
 
-    /// Time since its last acknowledgement, if there was one.
+    /// Returns the time since the replica's last acknowledgement, if it has sent one.
     pub fn silence(&self) -> Option<Duration> {
         self.acknowledged.map(|(_, at)| clock::monotonic().saturating_sub(at))
     }
@@ -83,20 +86,20 @@ impl Progress {
     }
 }
 
-/// A client in `WAIT`.
+/// A client that is blocked in `WAIT`.
 pub(crate) struct Wait {
     pub client: Arc<Client>,
-    /// Its earlier writes are in the feed once these batches have completed.
+    /// The batches that must complete before all of the client's earlier writes are in the feed.
     pub written: Vec<BatchId>,
-    /// The offset after them, once it is known.
+    /// The feed offset that covers the client's writes, once their batches have completed.
     pub offset: Option<u64>,
     /// Number of replicas to wait for.
     pub wanted: usize,
-    /// The deadline, by the monotonic clock.
+    /// The deadline on the monotonic clock, or `None` to wait indefinitely.
     pub until: Option<Duration>,
 }
 
-/// What [`Feed::check`] has found.
+/// The result of a periodic [`Feed::check`].
 pub(crate) struct Checked {
     /// The clients of replicas that were dropped, with the reasons.
     pub dropped: Vec<(Arc<Client>, &'static str)>,
@@ -115,18 +118,18 @@ impl History {
 }
 
 impl Feed {
-    /// The offset after the last committed change.
+    /// Returns the offset after the last committed change.
     pub fn changed_until(&self) -> u64 {
         self.history.lock().changed_until
     }
 
-    /// Number of replicas that have acknowledged `offset`.
+    /// Returns the number of replicas that have acknowledged `offset`.
     pub fn count_having(&self, offset: u64) -> usize {
         let history = self.history.lock();
         history.replicas.iter().filter(|replica| replica.has(offset.max(history.joined_at))).count()
     }
 
-    /// The replicas that acknowledge what they get, and have not acknowledged `offset`.
+    /// Returns the replicas that send acknowledgements but have not yet acknowledged `offset`.
     pub fn lacking(&self, offset: u64) -> Vec<Progress> {
         let history = self.history.lock();
         let lacks = |it: &&Progress| it.phase.is_connected() && it.acknowledges && !it.has(offset);
@@ -140,7 +143,8 @@ impl Feed {
         self.acknowledged.notify_all();
     }
 
-    /// Waits at most for `timeout` until a `WAIT` may be over. Returns the new ones.
+    /// Blocks for up to `timeout` until a `WAIT` command may be able to complete. Returns the
+    /// `WAIT` commands added since the last call.
     pub fn await_news(&self, timeout: Duration) -> Vec<Wait> {
         let mut history = self.history.lock();
         self.acknowledged.wait_while_for(&mut history, |history| !history.has_news, timeout);
@@ -148,8 +152,8 @@ impl Feed {
         std::mem::take(&mut history.waits)
     }
 
-    /// Drops silent replicas, and switches the feed off if it had none for long. Called several times a
-    /// second. Replicas may lag by half of `clients_memory` at most.
+    /// Drops unresponsive replicas, and disables the feed if it has had no replica for a long time.
+    /// Also limits replica lag to half of `clients_memory`. Called several times a second.
     pub fn check(&self, clients_memory: usize) -> Checked {
         let mut history = self.history.lock();
         history.max_lag = MAX_LAG.min(clients_memory as u64 / 2);
@@ -158,7 +162,8 @@ impl Feed {
         let mut dropped = Vec::new();
         for replica in &mut history.replicas {
             let silence = match replica.phase {
-                // It sends empty lines while it loads.
+                // A replica sends empty lines instead of acknowledgements while it loads a
+                // snapshot.
                 Phase::Loading => Some(replica.client.idle()),
                 Phase::Online if replica.acknowledges => replica.silence(),
                 _ => None,

@@ -1,4 +1,4 @@
-//! The side of a replica's connection and thread.
+//! The feed operations used by a replica's connection and its sender thread.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +21,8 @@ impl Feed {
         has_room
     }
 
-    /// Continues after `offset`, if the backlog has all that follows. Returns the id of the feed then.
+    /// Resumes a replica after `offset` if the backlog contains everything that follows it. Returns
+    /// the feed's replication ID on success.
     pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> Option<String> {
         let mut history = self.history.lock();
         let is_readable = offset >= history.field_deadlines_until
@@ -36,10 +37,12 @@ impl Feed {
         Some(history.id.clone())
     }
 
-    /// Keeps all that follows for a replica, and switches the feed on unless it relays. `applied` is the position
-    /// of the data in the stream of a source. The caller must have locked all keys.
+    /// Starts retaining changes for a replica that is about to receive a snapshot, and enables the
+    /// feed unless it is relaying. `applied` is the dataset's position in the source's stream, if
+    /// there is a source. The caller must have locked all keys.
     ///
-    /// Returns the position of the snapshot; `None` while a command of the source is applied in part.
+    /// Returns the position of the snapshot, or `None` while a command from the source is only
+    /// partly applied.
     pub fn begin(&self, client: ClientId, applied: Option<Position>) -> Option<Position> {
         let mut history = self.history.lock();
         let position = if history.relayed.is_some() {
@@ -48,7 +51,8 @@ impl Feed {
             self.observed.switch_feed(true);
             history.selected = None;
             if history.backlog.end() == 0 {
-                // RedisShake does not acknowledge the offset 0, so it would get no stream.
+                // Advance past offset 0, which RedisShake does not acknowledge. It would otherwise
+                // never receive the stream.
                 history.backlog.append(&cmd("PING").packed());
             }
             Position::new(&history.id, history.backlog.end())
@@ -60,7 +64,8 @@ impl Feed {
         Some(position)
     }
 
-    /// Called before the last bytes of a snapshot are sent. `phase` is the next one.
+    /// Moves a replica from the snapshot phase to `phase`. Call this before sending the last bytes
+    /// of the snapshot.
     pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
         if let Some(replica) = self.history.lock().replica(client)
             && replica.phase == Phase::Snapshot
@@ -69,10 +74,11 @@ impl Feed {
         }
     }
 
-    /// The next bytes for a replica: none if there are none within `timeout`.
+    /// Returns the next bytes to send to a replica, or an empty buffer if none arrive within
+    /// `timeout`.
     ///
     /// # Errors
-    /// Why the replica was dropped.
+    /// Returns the reason if the replica has been dropped.
     pub fn read(&self, client: ClientId, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         let must_wait = |history: &mut History| {
@@ -96,7 +102,7 @@ impl Feed {
         Ok(bytes)
     }
 
-    /// `REPLCONF ACK offset`. Other clients than replicas are ignored.
+    /// Handles `REPLCONF ACK offset`. Clients that are not replicas are ignored.
     pub fn acknowledge(&self, client: ClientId, offset: u64) {
         let mut history = self.history.lock();
         let Some(replica) = history.replica(client) else { return };

@@ -1,4 +1,5 @@
-//! Commands and values for replicas of Redis 6.2. It has no functions, and fewer counters in a stream.
+//! Downgrades commands and values for Redis 6.2 replicas, which have no functions and fewer stream
+//! counters.
 
 use std::borrow::Cow;
 
@@ -6,16 +7,16 @@ use aryavarth_resp::Command;
 use aryavarth_types::rdb;
 use aryavarth_write_path::Commands;
 
-/// The commands without what Redis 6.2 would refuse.
+/// Removes the commands and arguments that Redis 6.2 would reject.
 pub(super) fn commands(packed: &[u8]) -> Commands {
     let mut older = Commands::default();
     Commands::each(packed, |words, _| {
         let kept = match &words[0] {
             b"FUNCTION" => return,
             _ if words.is(0, "SPUBLISH") => return,
-            // `XGROUP CREATE key group id ENTRIESREAD n`, and `SETID` likewise.
+            // Strip `ENTRIESREAD n` from `XGROUP CREATE key group id` and from `XGROUP SETID`.
             b"XGROUP" => 5,
-            // `XSETID key id ENTRIESADDED n MAXDELETEDID id`
+            // Strip `ENTRIESADDED n MAXDELETEDID id` from `XSETID key id`.
             b"XSETID" => 3,
             _ => words.len(),
         };
@@ -27,7 +28,7 @@ pub(super) fn commands(packed: &[u8]) -> Commands {
     older
 }
 
-/// A payload of `DUMP` that Redis 6.2 reads.
+/// Converts a `DUMP` payload to a form that Redis 6.2 can read.
 fn payload(dumped: &[u8]) -> Cow<'_, [u8]> {
     rdb::stream_for_redis_6(dumped).map_or(Cow::Borrowed(dumped), Cow::Owned)
 }

@@ -1,4 +1,5 @@
-//! Commands and values for replicas before Redis 8.6, whose streams have no idempotent producers.
+//! Downgrades commands and values for replicas older than Redis 8.6, whose streams have no
+//! idempotent producers.
 
 use std::borrow::Cow;
 

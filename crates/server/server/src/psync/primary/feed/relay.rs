@@ -1,5 +1,6 @@
-//! The feed across a change of role or a restart. As in Redis, a replica passes on the bytes of its source
-//! under the same id and offsets, and a new primary still accepts the previous id.
+//! Preserves the replication history across a role change or a restart. As in Redis, a replica
+//! relays its source's bytes under the same ID and offsets, and a newly promoted primary still
+//! accepts the previous ID.
 //!
 //! ```text
 //!  offsets    1 ──────────────── 900 ───────────── 1400
@@ -8,7 +9,8 @@
 //!                                 promotion
 //! ```
 //!
-//! With `replica-format` `redis-6` or `redis-7` the feed has other bytes, so it keeps a history of its own.
+//! If `replica-format` is `redis-6` or `redis-7`, the feed's bytes differ from the source's, so it
+//! keeps a separate history.
 
 use std::ops::Range;
 
@@ -20,7 +22,7 @@ use aryavarth_write_path::Commands;
 use super::{Feed, History};
 use crate::psync::position::{Fit, Position};
 
-/// A history that the feed continues under another id.
+/// An earlier replication history that the feed continues under a new ID.
 pub(super) struct Previous {
     pub end: Position,
     resumption: Resumption,
@@ -30,12 +32,14 @@ pub(super) struct Previous {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resumption {
     FromBacklog,
-    /// The change stream has that history, and goes on storing it.
+    /// Replicas resume from the change stream, which contains the previous history and continues to
+    /// store it.
     FromChangeStream,
 }
 
 impl Feed {
-    /// Stops to describe batches: the bytes of a source follow. The data must be at `position`.
+    /// Switches the feed from translating local batches to relaying a source's bytes. The dataset
+    /// must be at `position`.
     pub fn relay(&self, position: &Position) {
         let mut history = self.history.lock();
         if history.has_older_format() {
@@ -51,7 +55,7 @@ impl Feed {
         self.grown.notify_all();
     }
 
-    /// Goes on with the new id of the source. The relay must be at `end`.
+    /// Continues relaying under the source's new replication ID. The relay must be at `end`.
     pub fn rename(&self, end: &Position, id: &str) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
@@ -60,7 +64,7 @@ impl Feed {
         }
     }
 
-    /// Adds a command or a transaction of the source, which has these offsets there.
+    /// Appends a command or transaction that occupies `offsets` in the source's stream.
     pub fn pass_on(&self, offsets: Range<u64>, packed: &[u8]) {
         let mut history = self.history.lock();
         if history.relayed.is_none() {
@@ -70,7 +74,8 @@ impl Feed {
         let is_useless = history.replicas.is_empty()
             && history.tap.is_none()
             && length > history.settings.backlog_size;
-        // The reader renames the commands for search indexes.
+        // The length can differ from the source's, because search index commands are renamed when
+        // they are read.
         if is_useless || length != packed.len() as u64 {
             history.drop_replicas("a command of the source cannot be passed on");
             history.skip_to(offsets.end);
@@ -84,15 +89,15 @@ impl Feed {
         self.grown.notify_all();
     }
 
-    /// Records that the data has the bytes of the source up to `offset`.
+    /// Records that the source's stream has been applied up to `offset`.
     pub fn note_relayed(&self, offset: u64) {
         let mut history = self.history.lock();
         history.relayed = history.relayed.map(|_| offset);
         history.trim();
     }
 
-    /// Continues the history that ends at `end` under an own id, and describes all later batches. The data
-    /// must be at `end`, and no write in flight.
+    /// Continues the history that ends at `end` under a new ID of this server, and resumes
+    /// translating local batches. The dataset must be at `end`, with no write in flight.
     pub fn succeed(&self, end: &Position, resumption: Resumption) {
         self.relay(end);
         let mut history = self.history.lock();
@@ -105,8 +110,8 @@ impl Feed {
         }
     }
 
-    /// Ends a relay that no replica can continue. Later offsets follow `offset`: Sentinels compare them with
-    /// those of replicas that have missed the failover.
+    /// Stops relaying without letting any replica resume. Offsets still continue from `offset`,
+    /// because Sentinels compare them with those of replicas that missed the failover.
     pub fn abandon_relay(&self, offset: u64) {
         let mut history = self.history.lock();
         if !self.is_on() {
@@ -116,7 +121,8 @@ impl Feed {
         }
     }
 
-    /// The position of a primary that the most other servers know. No write may be in flight.
+    /// Returns this primary's position under whichever replication ID other servers are most likely
+    /// to know. No write may be in flight.
     pub fn position(&self) -> Option<Position> {
         let history = self.history.lock();
         let previous = history.previous.as_ref().map(|previous| &previous.end);
@@ -128,7 +134,7 @@ impl Feed {
 }
 
 impl History {
-    /// Whether the bytes up to `offset` are those of the history with this id.
+    /// Returns whether this history is identical to the one named by `id` up to `offset`.
     pub(super) fn includes(&self, id: &[u8], offset: u64) -> bool {
         let is_of_previous = |Previous { end, resumption }: &Previous| {
             *resumption == Resumption::FromBacklog
@@ -138,7 +144,8 @@ impl History {
         self.id.as_bytes() == id || self.previous.as_ref().is_some_and(is_of_previous)
     }
 
-    /// Whether the backlog has exactly what a snapshot at this position lacks.
+    /// Returns whether the backlog contains exactly the changes that follow a snapshot taken at
+    /// `position`.
     pub(super) fn relays_from(&self, position: &Position) -> bool {
         position.fit == Fit::Exact && *position.id == self.id && self.backlog.has(position.offset)
     }
@@ -146,7 +153,7 @@ impl History {
     fn continue_as(&mut self, id: String, end: &Position, resumption: Resumption) {
         (self.id, self.is_id_known) = (id, false);
         self.previous = Some(Previous { end: end.clone(), resumption });
-        // They learn the new id when they resume.
+        // Disconnect the replicas so that they learn the new ID when they resume.
         self.drop_replicas("the replication id has changed");
     }
 
@@ -159,7 +166,7 @@ impl History {
     }
 }
 
-/// Whether commands of Redis or Valkey have a deadline of a hash field.
+/// Returns whether any of these Redis or Valkey commands sets a hash field expiration.
 fn sets_field_deadlines(packed: &[u8]) -> bool {
     let mut has_any = false;
     Commands::each(packed, |words, _| {

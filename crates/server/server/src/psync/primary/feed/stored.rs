@@ -1,9 +1,9 @@
-//! The feed as the end of the change stream: it has the id, the offsets and the bytes of the stream's
-//! [spans](aryavarth_keyspace::changes::spans).
+//! The stored feed, which is the tail of the persistent change stream. It shares its ID, offsets
+//! and bytes with the stream's [spans](aryavarth_keyspace::changes::spans).
 //!
 //! # Invariant
-//! - A replica gets no byte before its span is committed, not even a `PING`. So the next leader knows each
-//!   offset that a replica can name.
+//! - A replica receives nothing, not even a `PING`, before its span has committed. The next leader
+//!   therefore knows every offset that a replica can ask for.
 
 use aryavarth::WriteBatch;
 use aryavarth_connections::clients::ClientId;
@@ -20,9 +20,9 @@ use super::{Feed, History, Phase, packed};
 
 #[derive(Default)]
 pub(super) struct Stored {
-    /// Encoded commands that change nothing, and wait for their batch.
+    /// Encoded commands that change no data, such as `PING`, waiting to be committed in a batch.
     pub messages: Vec<u8>,
-    /// Whether some were dropped since the last batch.
+    /// Whether any messages have been dropped since the last batch.
     has_lost: bool,
 }
 
@@ -31,7 +31,8 @@ impl Feed {
         self.history.lock().stored.is_some()
     }
 
-    /// Whether the feed can [join](Feed::join) the change stream, and no replica would need a snapshot for that.
+    /// Returns whether the feed can [join](Feed::join) the change stream without forcing any
+    /// replica to resynchronize.
     pub fn may_join(&self) -> bool {
         self.history.lock().may_join()
     }
@@ -51,8 +52,9 @@ impl Feed {
         }
     }
 
-    /// Keeps all that follows for a replica, while it reads the change stream. Returns the id, and the offset up to
-    /// which it must read. `None` unless the feed is stored.
+    /// Retains all new changes for a replica while it catches up from the change stream. Returns
+    /// the replication ID and the offset up to which it must read, or `None` if the feed is not
+    /// stored.
     pub fn hold(&self, client: ClientId) -> Option<(String, u64)> {
         let mut history = self.history.lock();
         let offset = history.stored.is_some().then(|| history.backlog.end())?;
@@ -61,7 +63,8 @@ impl Feed {
         Some((history.id.clone(), offset))
     }
 
-    /// The locked write queue, if this node may write in the term of the feed.
+    /// Locks the write queue, or returns `None` if this node can no longer write in the feed's
+    /// term.
     pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, State>> {
         let mut state = data.lock_queue(QueueId::FIRST);
         let leads = !data.shutdown().is_closing() && data.leads(&mut state);
@@ -69,10 +72,11 @@ impl Feed {
         (leads && self.history.lock().term == term).then_some(state)
     }
 
-    /// Adds a committed change that is in no batch. Blocks if the feed is stored.
+    /// Appends a committed change that is not part of any batch. If the feed is stored, blocks
+    /// until the change has been persisted.
     ///
     /// # Errors
-    /// If it cannot be stored.
+    /// Fails if the change cannot be stored.
     pub fn add_change(&self, data: &Data, commands: &[Command]) -> CommandResult {
         let kind = Signal::Change;
         let commands = packed(commands);
@@ -94,7 +98,7 @@ impl Feed {
         self.history.lock().stored.as_ref().is_some_and(|it| !it.messages.is_empty())
     }
 
-    /// The note for the messages that wait.
+    /// Takes the queued messages, if any, as a note to be committed with a batch.
     pub fn take_messages(&self) -> Option<Note> {
         let commands = std::mem::take(self.history.lock().stored.as_mut()?).messages;
         (!commands.is_empty()).then_some(Note::Signal { kind: Signal::Message, commands })
@@ -132,7 +136,8 @@ impl History {
         }
     }
 
-    /// Goes on in memory, after a batch without a span. The id stays, as no later span has it.
+    /// Detaches the feed from the change stream after a batch without a span, and continues in
+    /// memory. The ID can be kept because no later span will use it.
     pub(super) fn leave_stream(&mut self) {
         if let Some(stored) = self.stored.take() {
             tracing::warn!(

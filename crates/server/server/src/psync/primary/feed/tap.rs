@@ -1,6 +1,7 @@
-//! A reader of the feed that is no replica: it appends the changes to a file.
+//! A tap on the feed, which collects changes so that they can be appended to a file.
 //!
-//! It has its own buffer, so offsets, `WAIT` and `INFO` do not know it.
+//! The tap is not a replica. It has its own buffer, and does not affect replication offsets, `WAIT`
+//! or the replicas listed by `INFO`.
 
 use std::time::Duration;
 
@@ -10,17 +11,19 @@ use super::{Feed, History};
 use crate::psync::position::Position;
 
 pub(super) struct Tap {
-    /// The offset of the backlog up to which the bytes were copied.
+    /// The backlog offset up to which bytes have been copied into the tap.
     pub offset: u64,
-    /// Whole commands, or why some are missing.
+    /// The buffered complete commands, or the reason why some were lost.
     pub commands: Result<Vec<u8>, &'static str>,
-    /// Number of bytes that the last read has returned. They are in the file when the next one begins.
+    /// Number of bytes returned by the last read. They have reached the file by the time the next
+    /// read begins.
     taken: usize,
 }
 
 impl Feed {
-    /// Collects all that follows, and switches the feed on unless it relays. `applied` is the position of the
-    /// data in the stream of a source. The caller must have locked all keys.
+    /// Starts collecting all later changes, and enables the feed unless it is relaying. `applied`
+    /// is the dataset's position in the source's stream, if there is a source. The caller must have
+    /// locked all keys.
     pub fn open_tap(&self, applied: Option<Position>) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
@@ -36,10 +39,10 @@ impl Feed {
             Some(Tap { offset: history.backlog.end(), commands: Ok(Vec::new()), taken: 0 });
     }
 
-    /// The next commands: none if there are none within `timeout`.
+    /// Returns the next commands from the tap, or an empty buffer if none arrive within `timeout`.
     ///
     /// # Errors
-    /// Why the tap lacks changes.
+    /// Returns the reason if the tap has missed changes.
     pub fn read_tap(&self, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         history.tap.iter_mut().for_each(|tap| tap.taken = 0);
@@ -53,7 +56,7 @@ impl Feed {
         tap.commands.as_mut().map(std::mem::take).map_err(|why| *why)
     }
 
-    /// Number of bytes that the file may still lack.
+    /// Returns the number of collected bytes that may not have been written to the file yet.
     pub fn tap_length(&self) -> usize {
         let history = self.history.lock();
         history.tap.as_ref().map_or(0, |tap| tap.taken + tap.commands.as_ref().map_or(0, Vec::len))
@@ -65,7 +68,8 @@ impl Feed {
 }
 
 impl History {
-    /// Must be called before the backlog frees bytes.
+    /// Copies new backlog bytes into the tap. This must be called before the backlog frees any
+    /// bytes.
     pub(super) fn fill_tap(&mut self) {
         let Some(Tap { offset, commands: outcome, .. }) = &mut self.tap else { return };
         let Ok(commands) = outcome else { return };
