@@ -1,4 +1,4 @@
-//! The examples in the help of each command.
+//! The usage examples shown in each subcommand's `--help`.
 
 pub const SET: &str = "\
 Examples:

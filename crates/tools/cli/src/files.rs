@@ -1,9 +1,9 @@
-//! The user's files: those that `import` and `set --file` read, and those that `export` and `get
-//! --output` write.
+//! Access to the user's own files: the input of `import` and `set --file`, and the output of
+//! `export` and `get --output`. The store's files are handled by the engine instead.
 //!
-//! The engine accesses the files of the store. A file is written under a temporary name, synced and
-//! renamed. So an incomplete export is never mistaken for a complete one, and never replaces an
-//! older file. Pipes and devices are written directly.
+//! An output file is written under a temporary name, synced, and then renamed, so an incomplete
+//! export can neither be mistaken for a complete one nor replace an older file. Pipes and devices
+//! are written directly.
 #![allow(
     clippy::disallowed_methods,
     reason = "the ban keeps the store's files behind the engine's disk; these are not the store's"
@@ -27,7 +27,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
 
-/// A file, or `-` for a standard stream.
+/// A file argument: either a path, or `-` for standard input or output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     Standard,
@@ -41,7 +41,7 @@ impl From<OsString> for Place {
 }
 
 impl Place {
-    /// The name of the input in messages.
+    /// Returns the name of this input for use in messages.
     pub fn input_name(&self) -> String {
         match self {
             Place::Standard => "<stdin>".to_owned(),
@@ -49,8 +49,8 @@ impl Place {
         }
     }
 
-    /// Whether the path is that of standard output. It may be redirected to a file that must not be
-    /// replaced.
+    /// Returns whether this argument refers to standard output. Paths such as `/dev/stdout` count,
+    /// because they may resolve to a redirected file that must not be replaced.
     pub fn is_standard_output(&self) -> bool {
         match self {
             Place::Standard => true,
@@ -59,12 +59,13 @@ impl Place {
     }
 }
 
-/// Fails with [`Exit::Usage`] if a path looks like a URL. It would name a local folder such as `s3:`.
+/// Fails with [`Exit::Usage`] if a path looks like a URL, which would otherwise be treated as a
+/// local directory such as `s3:`.
 pub fn refuse_url(path: &Path) -> Result<()> {
     if !path.to_str().is_some_and(aryavarth_settings::is_url) {
         return Ok(());
     }
-    // Not quoted, as a URL may contain a password.
+    // The message does not quote the path, because a URL may contain a password.
     let failure = Failure::new(Exit::Usage, "a URL was given where a local path is needed");
     let advice = "--addr names a server; a server with `backup-to` writes to object storage";
     Err(failure.hinted(Exit::Usage, advice))
@@ -74,7 +75,7 @@ pub fn refuse_url(path: &Path) -> Result<()> {
 
 pub struct Source {
     place: Place,
-    /// Length in bytes, if known.
+    /// Size of the input in bytes, if it is a regular file.
     pub length: Option<u64>,
     reader: BufReader<Box<dyn Read>>,
 }
@@ -97,8 +98,8 @@ impl Source {
         Ok(Source { place: place.clone(), length, reader })
     }
 
-    /// The first bytes, at most `length`, which are read again later. Of a pipe, these are only the
-    /// bytes that arrive first.
+    /// Returns up to `length` bytes from the start of the input without consuming them. For a pipe,
+    /// only the bytes from the first read are available.
     pub fn start(&mut self, length: usize) -> Result<Vec<u8>> {
         use io::BufRead as _;
         let start = self.reader.fill_buf().map(|bytes| bytes[..bytes.len().min(length)].to_vec());
@@ -115,12 +116,12 @@ impl Source {
         read.map(|bytes| bytes > 0).map_err(|error| self.broken(&error))
     }
 
-    /// The file as bytes.
+    /// Returns the underlying buffered reader.
     pub fn into_reader(self) -> impl io::BufRead {
         self.reader
     }
 
-    /// Reads the whole file as a value. Fails if it is too long.
+    /// Reads the entire input as one value. Fails if it exceeds the maximum value length.
     pub fn read_value(mut self) -> Result<Vec<u8>> {
         let mut value = Vec::new();
         let limited =
@@ -151,7 +152,8 @@ pub enum Target<'a> {
 
 pub struct FileTarget {
     path: PathBuf,
-    /// The temporary file. `None` for pipes and devices.
+    /// Path of the temporary file being written, or `None` for pipes and devices, which are written
+    /// directly.
     temporary: Option<PathBuf>,
     writer: BufWriter<File>,
 }
@@ -160,7 +162,7 @@ pub struct FileTarget {
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
 impl<'a> Target<'a> {
-    /// Creates a file, or uses `output`.
+    /// Opens the destination for writing. Writes to standard output go through `output`.
     pub fn create(place: &Place, output: &'a mut Output) -> Result<Target<'a>> {
         if let Place::File(path) = place {
             refuse_url(path)?;
@@ -197,7 +199,7 @@ impl<'a> Target<'a> {
 
 impl FileTarget {
     fn create(path: &Path) -> io::Result<FileTarget> {
-        // Symbolic links are followed, as by other programs, unless another user has created them.
+        // Follow symbolic links as other programs do, except for links owned by another user.
         let is_foreign = |link: fs::Metadata| link.is_symlink() && !is_own(&link);
         if fs::symlink_metadata(path).is_ok_and(is_foreign) {
             let why = "it is a symbolic link of another user";
@@ -206,7 +208,8 @@ impl FileTarget {
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let old = match File::options().write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            // Replacing a file needs the same permission as writing to it.
+            // Propagate permission errors, so that a file can only be replaced by a user who may
+            // write to it.
             old => Some(old?),
         };
         let old = old.map(|old| old.metadata().map(|metadata| (old, metadata))).transpose()?;
@@ -216,9 +219,11 @@ impl FileTarget {
                 let mut name = path.clone().into_os_string();
                 name.push(format!(".{}.tmp", std::process::id()));
                 let unfinished = PathBuf::from(&name);
-                // After the rename, this name does not exist any more, so nothing is removed.
+                // Delete the temporary file if a signal terminates the process. After the rename,
+                // this has no effect.
                 before_signal_ends(move || drop(fs::remove_file(unfinished)))?;
-                // Other users can read the file only if they could read the file that it replaces.
+                // Create the file as private. Other users gain access only if they had access to
+                // the file it replaces.
                 let file = File::options().write(true).create_new(true).mode(0o600).open(&name)?;
                 if let Some((_, metadata)) = old.filter(|(_, metadata)| is_own(metadata)) {
                     // Keeps the permissions of the replaced file.
@@ -244,19 +249,19 @@ impl FileTarget {
 impl Drop for FileTarget {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary {
-            // A failure leaves only a temporary file behind.
+            // Ignore errors, because at worst a temporary file is left behind.
             let _ = fs::remove_file(temporary);
         }
     }
 }
 
-/// Whether a file belongs to the user of this process, or to root.
+/// Returns whether a file is owned by the current user or by root.
 fn is_own(file: &fs::Metadata) -> bool {
     [0, rustix::process::geteuid().as_raw()].contains(&file.uid())
 }
 
-/// Refuses a directory for secrets if this process runs as root, and another user owns the directory
-/// or would own it: that user could replace its files.
+/// When running as root, rejects a directory for sensitive data if another user owns it or its
+/// nearest existing ancestor, because that user could replace the files.
 pub fn refuse_foreign_directory(path: &Path) -> Result<()> {
     let refuse = |why: &str| {
         let error = io::Error::new(io::ErrorKind::PermissionDenied, why);
@@ -271,8 +276,8 @@ pub fn refuse_foreign_directory(path: &Path) -> Result<()> {
     }
 }
 
-/// Called after the import or export of an RDB file. If it lies beside the store, a server must know
-/// that the store has its data.
+/// Records that an imported or exported RDB file is superseded by the store, if the file is in the
+/// store's directory. This tells a server that the store already contains the file's data.
 pub fn note_rdb_file(directory: &Path, file: &Path) -> Result<()> {
     let beside = directory.join(file.file_name().unwrap_or_default());
     if !fs::canonicalize(&beside).is_ok_and(|real| fs::canonicalize(file).ok() == Some(real)) {
@@ -286,15 +291,15 @@ pub fn note_rdb_file(directory: &Path, file: &Path) -> Result<()> {
     note().map_err(|error| Failure::file("record", file, &error))
 }
 
-/// Creates a directory and its parents. Only the owner can access them.
+/// Creates a directory and any missing parents, accessible only to the owner.
 pub fn make_private_directory(path: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
     builder.mode(0o700).create(path)
 }
 
-/// Creates a directory that only the owner can access, or uses an empty one. Returns whether it is
-/// new. Fails with [`Exit::NotEmpty`].
+/// Creates an owner-only directory or accepts an existing empty one, and returns whether it was
+/// created. Fails with [`Exit::NotEmpty`] if the directory has contents.
 pub fn take_empty_directory(path: &Path) -> Result<bool> {
     let is_new = !path.exists();
     make_private_directory(path).map_err(|error| Failure::file("create", path, &error))?;
@@ -314,22 +319,23 @@ pub fn take_empty_directory(path: &Path) -> Result<bool> {
 
 // --- signals ---
 
-/// Calls `clean_up` before a signal ends the program.
+/// Registers `clean_up` to run before `SIGHUP`, `SIGINT` or `SIGTERM` terminates the process.
 pub fn before_signal_ends(clean_up: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let ending = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| !is_ignored(*signal));
     let mut signals = Signals::new(ending)?;
     std::thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
             clean_up();
-            // The exit status is that of a process without a handler.
+            // Run the signal's default action, so that the exit status is the same as without a
+            // handler.
             let _ = signal_hook::low_level::emulate_default_handler(signal);
         }
     });
     Ok(())
 }
 
-/// Runs `copy`, with which the engine writes a store to `directory`. If a signal ends the program,
-/// the unfinished copy is removed, with the directories that were created for it.
+/// Runs `copy`, which makes the engine write a store to `directory`. If a signal terminates the
+/// process, the partial copy and any directories created for it are removed.
 pub fn copy_to<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let created: Vec<PathBuf> =
@@ -339,13 +345,15 @@ pub fn copy_to<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
     let ending = Arc::new(Mutex::new(()));
     let lock = Arc::clone(&ending);
     let clean_up = move || {
-        // From here on, this function does not return, as the failure of the copy is no error.
+        // Hold the lock forever so that `copy_to` cannot return and report the failure that this
+        // cleanup causes.
         std::mem::forget(lock.lock());
-        // Renamed first, so that the engine cannot publish what remains of it, or add files.
+        // Rename the partial copy before deleting it, so that the engine can neither add files to
+        // it nor publish what remains.
         if fs::rename(&unfinished, &discarded).is_ok() {
             let _ = fs::remove_dir_all(&discarded);
         }
-        // A complete copy is kept: its directory is not empty.
+        // `remove_dir` fails on a non-empty directory, so a completed copy is preserved.
         created.iter().for_each(|directory| _ = fs::remove_dir(directory));
     };
     before_signal_ends(clean_up).map_err(|error| Failure::file("use", directory, &error))?;
@@ -354,7 +362,8 @@ pub fn copy_to<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
     Ok(copied)
 }
 
-/// Whether this process ignores the signal, as after `nohup`. Always false except on Linux.
+/// Returns whether this process ignores `signal`, as it does under `nohup`. Always returns `false`
+/// on systems other than Linux.
 fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -364,19 +373,22 @@ fn is_ignored(signal: i32) -> bool {
 
 // --- scratch space ---
 
-/// A temporary directory. It is removed on drop, or when a signal ends the program.
+/// A temporary directory that is removed on drop, or when a signal terminates the process.
 pub struct Scratch {
     path: PathBuf,
-    /// Whether its parent is removed, too, if that is empty.
+    /// Whether the parent directory was newly created, and should therefore also be removed if it
+    /// ends up empty.
     has_new_parent: bool,
 }
 
 impl Scratch {
-    /// Creates a directory in `parent`, so that it is on the same disk. `purpose` is part of its
-    /// name. If the parent is new, it is removed with the directory, unless it has other files.
+    /// Creates a scratch directory inside `parent`, so that both are on the same file system.
+    /// `purpose` becomes part of its name. If `has_new_parent` is set, cleanup also removes the
+    /// parent unless it contains other files.
     pub fn create(parent: &Path, purpose: &str, has_new_parent: bool) -> Result<Scratch> {
         let path = parent.join(format!("aryavarth-{purpose}-{}", std::process::id()));
-        // The parent may be shared, as `/tmp` is.
+        // Restrict access to the owner, because the parent may be a shared directory such as
+        // `/tmp`.
         fs::DirBuilder::new()
             .mode(0o700)
             .create(&path)
@@ -390,7 +402,8 @@ impl Scratch {
         let path = self.path.clone();
         let has_new_parent = self.has_new_parent;
         before_signal_ends(move || {
-            // Other threads may still write to the directory.
+            // Retry until the directory is gone, because other threads may still be creating files
+            // in it.
             while fs::remove_dir_all(&path)
                 .is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
             {}
@@ -398,12 +411,12 @@ impl Scratch {
         })
     }
 
-    /// A path in the directory.
+    /// Returns the path of `name` inside the scratch directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Moves a file or directory to the parent directory.
+    /// Durably moves a file or directory out of the scratch directory and into its parent.
     pub fn release(&self, inside: &Path) -> Result<()> {
         let parent = self.path.parent().unwrap_or(&self.path);
         let to = parent.join(inside.file_name().unwrap_or_default());
@@ -417,7 +430,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // A failure leaves only temporary files behind.
+        // Ignore errors, because at worst temporary files are left behind.
         let _ = fs::remove_dir_all(&self.path);
         remove_parent(&self.path, self.has_new_parent);
     }
@@ -426,7 +439,8 @@ impl Drop for Scratch {
 /// Removes the parent of a temporary directory if it is new and empty.
 fn remove_parent(path: &Path, is_new: bool) {
     if let Some(parent) = path.parent().filter(|_| is_new) {
-        // It has other files after a success.
+        // After a successful command the parent contains the result, so this call is expected to
+        // fail.
         let _ = fs::remove_dir(parent);
     }
 }
@@ -446,7 +460,7 @@ mod tests {
         chown(path("foreign"), Some(12_345), None).unwrap();
         assert!(refuse_foreign_directory(&path("foreign/new/one")).is_err());
         assert!(refuse_foreign_directory(&path("own/one")).is_ok());
-        // A file that everybody can read waits for the export.
+        // Another user has planted a world-readable file at the export path.
         fs::write(path("public"), "").unwrap();
         fs::set_permissions(path("public"), fs::Permissions::from_mode(0o666)).unwrap();
         chown(path("public"), Some(12_345), None).unwrap();

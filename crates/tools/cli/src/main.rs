@@ -1,4 +1,9 @@
-//! `aryavarth`, the command line for a store in a directory or behind a server.
+//! `aryavarth`, the command-line tool for working with a store, either directly in its directory or
+//! through a server.
+//!
+//! Each subcommand has its own module. Subcommands reach the data through `store`, which either
+//! opens the directory with the embedded engine or connects to a server, so that `aryavarth get`,
+//! for example, works the same way with `--dir` and with `--addr`.
 //!
 //! ```text
 //! arguments ─▶ commands/<one each> ─▶ store ─▶ the engine
@@ -8,13 +13,14 @@
 //!               files (the user's own, never the store's)
 //! ```
 //!
-//! Started as `redis-cli` or `valkey-cli`, the program behaves like these (`redis_cli`).
+//! When invoked under the name `redis-cli` or `valkey-cli`, the program emulates that tool (see
+//! `redis_cli`).
 //!
 //! Invariants:
-//! - Standard output has only results. Errors, warnings and progress bars go to standard error.
+//! - Standard output carries only results. Errors, warnings and progress bars go to standard error.
 //! - Each kind of failure has its own exit code ([`exit::Exit`]), which is the same for all
 //!   commands.
-//! - A command that only reads creates no files or directories.
+//! - A read-only command creates no files or directories.
 
 mod arguments;
 mod commands;
@@ -59,7 +65,7 @@ fn run(arguments: Arguments) -> ExitCode {
     let style = Style::of(arguments.json);
     let mut output = Output::new(style);
     let result = commands::run(arguments, &mut output);
-    // Results that were found before a failure are printed before the error.
+    // Flush first, so that any partial results appear before the error message.
     let flushed = output.flush();
     match result.and(flushed) {
         Ok(()) => ExitCode::SUCCESS,

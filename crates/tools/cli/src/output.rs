@@ -1,7 +1,7 @@
-//! Standard output: results as text or as JSON.
+//! Writes command results to standard output, as text or JSON.
 //!
-//! With `--json` each result is one JSON object on one line. As text, only the output of `get`,
-//! `list`, `count`, `log` and `export` is stable across releases.
+//! With `--json`, each result is a JSON object on its own line. In text mode, only the output of
+//! `get`, `list`, `count`, `log` and `export` is stable across releases.
 
 use std::io::{self, BufWriter, Write};
 
@@ -28,8 +28,8 @@ impl Output {
         self.style
     }
 
-    /// Prints bytes. All methods fail with [`Failure::ReaderGone`] if the reader has closed the
-    /// output.
+    /// Writes raw bytes. Like the other output methods, fails with [`Failure::ReaderGone`] if the
+    /// reader has closed the pipe.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.out.write_all(bytes).map_err(|error| broken(&error))
     }
@@ -43,7 +43,7 @@ impl Output {
         self.line(&to_json(value))
     }
 
-    /// Prints a result in the chosen style.
+    /// Prints either `json` or `text`, depending on the output style.
     pub fn result(&mut self, json: &impl Serialize, text: &str) -> Result<()> {
         match self.style {
             Style::Json => self.json(json),
@@ -51,8 +51,8 @@ impl Output {
         }
     }
 
-    /// Waits until the reader has taken everything. Call it without a store open, as the reader may
-    /// wait for that store.
+    /// Blocks until all buffered output has been written. Do not call this while a store is open,
+    /// because the reading process may be waiting for that store's lock.
     pub fn flush(&mut self) -> Result<()> {
         self.out.flush().map_err(|error| broken(&error))
     }
@@ -62,7 +62,7 @@ pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("our own types are always JSON")
 }
 
-/// Formats a number of things: "1 record", "2,000 records".
+/// Formats a count with a correctly pluralized noun, such as "1 record" or "2,000 records".
 pub fn counted(number: u64, thing: &str) -> String {
     let (thing, plural) = match thing.strip_suffix("library") {
         _ if number == 1 => (thing, ""),

@@ -1,4 +1,5 @@
-//! Progress bars. They are printed to standard error if it is a terminal, and only after a second.
+//! Progress bars, drawn on standard error if it is a terminal and the operation takes more than a
+//! second.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::failure::stderr_is_watched;
 
-/// A shorter operation needs no progress bar.
+/// Delay before a progress bar appears, so that quick operations show none.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub enum Unit {
     Entries,
 }
 
-/// The progress of an operation. The bar disappears on drop.
+/// A progress bar for one operation. It is cleared when dropped.
 pub struct Progress {
     label: &'static str,
     unit: Unit,
@@ -26,18 +27,20 @@ pub struct Progress {
 }
 
 enum State {
-    /// Standard error is not a terminal.
+    /// No bar is drawn, because standard error is not a terminal.
     Unwatched,
-    /// Not started.
+    /// No progress has been reported yet.
     Waiting,
-    /// Started less than a second ago. The hidden bar measures the rate from the start.
+    /// The operation started less than a second ago. The bar is invisible but already measures
+    /// throughput.
     Hidden(ProgressBar),
     /// The bar is visible.
     Shown(ProgressBar),
 }
 
 impl Progress {
-    /// `label` is a verb such as "importing".
+    /// Starts tracking an operation. `label` is shown next to the bar, and should be a verb such as
+    /// "importing".
     pub fn new(label: &'static str, unit: Unit) -> Progress {
         let clock = OsDisk::new();
         let started = clock.monotonic();

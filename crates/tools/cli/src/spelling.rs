@@ -1,5 +1,5 @@
-//! Bytes in JSON: as text if they are UTF-8, otherwise as base64. Values of collections are JSON
-//! themselves.
+//! Encodes keys and values for JSON output: as text if they are valid UTF-8, and otherwise as
+//! base64. Collections become nested JSON.
 //!
 //! ```text
 //! b"john"  ─▶  "value":"john"
@@ -20,7 +20,8 @@ use serde_json::Value;
 use crate::formats::collection_to_json;
 use crate::store::Record;
 
-/// Bytes as one of two JSON fields.
+/// Returns `bytes` as text if it is valid UTF-8, and otherwise as base64. Exactly one element of
+/// the pair is `Some`.
 pub fn spell(bytes: &[u8]) -> (Option<&str>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(text), None),
@@ -28,7 +29,7 @@ pub fn spell(bytes: &[u8]) -> (Option<&str>, Option<String>) {
     }
 }
 
-/// A value in the field `value`.
+/// The content of a record's `value` field: either a string or a collection.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum JsonValue<'a> {
@@ -36,8 +37,8 @@ pub enum JsonValue<'a> {
     Collection(Value),
 }
 
-/// A value as one of two JSON fields. The second one contains the stored bytes of a collection if it is
-/// malformed or of an unknown type.
+/// Returns the content of either the `value` or the `value_base64` field. A collection that is
+/// malformed or of an unknown type is returned as its stored bytes in base64.
 pub fn spell_value(tag: ValueTag, bytes: &[u8]) -> (Option<JsonValue<'_>>, Option<String>) {
     if tag == ValueTag::PLAIN {
         let (text, base64) = spell(bytes);
@@ -59,8 +60,8 @@ pub fn from_base64(text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
     STANDARD.decode(text).map_err(|error| format!("not base64: {error}"))
 }
 
-/// The name of the type of a value. `None` for strings. For a type of a later release, and for the root
-/// of a large collection, this is the number.
+/// Returns the name of a value's type, or `None` for a string. The numeric tag is returned for
+/// types from a newer release and for the root of a large collection.
 pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
     match ValueType::of(tag, value).filter(|value_type| value_type.tag() == tag) {
         Some(ValueType::String) => None,
@@ -69,7 +70,7 @@ pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
     }
 }
 
-/// The tag of the type with this name or number.
+/// Returns the tag of the type with the given name or number.
 pub fn tag_named(name: &str) -> Result<ValueTag, String> {
     if let Some(value_type) = ValueType::named(name.as_bytes()) {
         return Ok(value_type.tag());
@@ -97,16 +98,16 @@ pub struct JsonEntry<'a> {
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
-    /// Missing for strings.
+    /// The name of the value's type, omitted for strings.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     value_type: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<JsonValue<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
-    /// Null if unknown.
+    /// The record's version, or null if it is unknown.
     version: Option<u64>,
-    /// Milliseconds since 1970. Null if the key does not expire.
+    /// Expiry as a Unix timestamp in milliseconds, or null if the key does not expire.
     expires_at: Option<u64>,
 }
 

@@ -1,13 +1,13 @@
-//! Standard output that holds back what its reader does not take yet, so that a command can close its
-//! store.
+//! Buffers standard output when its reader stalls, so that a command can still finish and release
+//! the store's lock. Without this, a pipeline like the following would block on itself:
 //!
 //! ```text
 //!  aryavarth list │ xargs aryavarth rm
 //!       └─ xargs does not read while `rm` runs, and `rm` waits for the store that `list` has open
 //! ```
 //!
-//! While the reader takes bytes, writes wait for it as usual. Only if it takes none for
-//! [`STALL`] are they kept: in memory, then in a temporary file without a name.
+//! As long as the reader makes progress, writes block as usual. Only after it has accepted nothing
+//! for [`STALL`] is output buffered, first in memory and then in an unnamed temporary file.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::time::{Duration, Instant};
@@ -18,19 +18,19 @@ use tempfile::SpooledTempFile;
 
 /// After this time without progress, the reader counts as stalled.
 const STALL: Duration = Duration::from_millis(100);
-/// A pipe that is ready takes so many bytes without blocking (`PIPE_BUF`).
+/// Number of bytes that a writable pipe accepts without blocking (`PIPE_BUF`).
 const STEP: usize = 4096;
-/// Bytes that are kept in memory.
+/// Number of bytes buffered in memory before spilling to a temporary file.
 const MEMORY: usize = 8 << 20;
-/// Maximum number of bytes that are kept. Further writes wait for the reader.
+/// Maximum number of buffered bytes. Beyond this, writes block until the reader catches up.
 const LIMIT: u64 = 1 << 30;
 
 pub struct Spool {
-    /// Whether writes can block for long: not those to a file.
+    /// Whether writes can block indefinitely. This is false if standard output is a regular file.
     may_stall: bool,
     progress: Instant,
     kept: SpooledTempFile,
-    /// The kept bytes that are not sent yet are between these offsets.
+    /// Offset of the first buffered byte that has not been sent. The unsent data extends to `end`.
     sent: u64,
     end: u64,
 }
@@ -43,7 +43,7 @@ impl Spool {
         Spool { may_stall: !is_file, progress: now(), kept, sent: 0, end: 0 }
     }
 
-    /// Waits until the reader can take bytes, or counts as stalled. Returns whether it can.
+    /// Waits until standard output is writable. Returns `false` if the reader stalls first.
     fn is_ready(&self) -> io::Result<bool> {
         is_writable(Some(STALL.saturating_sub(now().duration_since(self.progress))))
     }
@@ -54,7 +54,7 @@ impl Spool {
         Ok(sent)
     }
 
-    /// Sends some of the kept bytes.
+    /// Writes the next chunk of buffered data to standard output.
     fn send_kept(&mut self) -> io::Result<()> {
         let mut step = [0; STEP];
         self.kept.seek(SeekFrom::Start(self.sent))?;
@@ -85,7 +85,8 @@ impl Write for Spool {
             }
             self.send_kept()?;
         }
-        // If the temporary file cannot grow, the reader must be waited for.
+        // Buffer the data if possible. If the buffer cannot grow, fall back to blocking on the
+        // reader.
         if self.end < LIMIT && self.keep(bytes).is_ok() {
             return Ok(bytes.len());
         }
@@ -93,7 +94,7 @@ impl Write for Spool {
         self.send(&bytes[..bytes.len().min(STEP)])
     }
 
-    /// Waits until the reader has taken everything.
+    /// Blocks until all buffered data has been written to standard output.
     fn flush(&mut self) -> io::Result<()> {
         while self.sent < self.end {
             is_writable(None)?;
@@ -103,7 +104,8 @@ impl Write for Spool {
     }
 }
 
-/// Waits until standard output can be written to, has an error, or the time is over.
+/// Waits until standard output is writable or has an error. Returns `false` if the timeout expires
+/// first.
 fn is_writable(within: Option<Duration>) -> io::Result<bool> {
     let stdout = io::stdout();
     let within = within.and_then(|within| Timespec::try_from(within).ok());

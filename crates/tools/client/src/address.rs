@@ -1,5 +1,6 @@
-//! Addresses of servers: `HOST:PORT`, or `redis[s]://[user:password@]host[:port][/database]`.
-//! `valkey[s]://` means the same. A number alone is a port on this machine.
+//! Parses server addresses of the form `HOST:PORT` or
+//! `redis[s]://[user:password@]host[:port][/database]`. The `valkey[s]://` scheme is equivalent,
+//! and a bare number is a port on the local machine.
 
 use std::fmt;
 
@@ -21,17 +22,18 @@ pub struct Address {
     pub wants_tls: bool,
     pub user: Option<String>,
     pub password: Option<String>,
-    /// `None` if the address names none. Then it is 0.
+    /// The database number, or `None` if the address does not specify one, in which case database 0
+    /// is used.
     pub database: Option<u64>,
 }
 
 impl Address {
-    /// The default address of a local server.
+    /// Returns the default address of a local server.
     pub fn local() -> Address {
         Address::plain(LOCAL_HOST, DEFAULT_PORT)
     }
 
-    /// Parses an address. The error does not contain `text`, which may have a password.
+    /// Parses an address. The error message never quotes `text`, because it may contain a password.
     pub fn parse(text: &str) -> Result<Address, String> {
         if text.contains("://") { from_url(text) } else { from_host_and_port(text) }
     }
@@ -62,10 +64,11 @@ impl fmt::Debug for Address {
     }
 }
 
-/// The address of a node, as a cluster or a Sentinel names it.
+/// The address of a node, as reported by a cluster or a Sentinel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// A host name or an IP address. If it is empty, the address is that of the node that sent it.
+    /// A host name or IP address. An empty string means the same host as the node that sent the
+    /// address.
     pub host: String,
     pub port: u16,
 }
@@ -80,7 +83,7 @@ impl NodeAddress {
         })
     }
 
-    /// Reads an array that begins with a host and a port.
+    /// Parses a reply array whose first two elements are a host and a port.
     pub(crate) fn from_reply(reply: &Value) -> Option<NodeAddress> {
         let [host, port, ..] = reply.elements() else { return None };
         let port = match port {
@@ -116,12 +119,12 @@ fn from_url(text: &str) -> Result<Address, String> {
         "" => None,
         number => Some(number.parse().map_err(|_| "the database must be a number")?),
     };
-    // The port may be missing after the colon, too.
+    // Allow a trailing colon without a port.
     let place = from_host_and_port(place.strip_suffix(':').unwrap_or(place))?;
     Ok(Address { wants_tls, user: decode(user)?, password: decode(password)?, database, ..place })
 }
 
-/// Decodes a part of a URL. `None` if it is empty.
+/// Percent-decodes a URL component. Returns `None` if it is empty.
 fn decode(part: &str) -> Result<Option<String>, String> {
     let text = percent_decode_str(part)
         .decode_utf8()
@@ -144,7 +147,8 @@ fn from_host_and_port(text: &str) -> Result<Address, String> {
         None => match text.split_once(':') {
             Some((host, port)) if !port.is_empty() => (host, Some(port)),
             Some(_) => (text, None),
-            // The resolver would take the number for an IPv4 address.
+            // Treat a bare number as a port. The resolver would otherwise interpret it as an IPv4
+            // address.
             None if is_number(text) => (LOCAL_HOST, Some(text)),
             None => (text, Some("")),
         },

@@ -1,4 +1,4 @@
-//! Finds the node for a key in a cluster: `CLUSTER SLOTS`, and redirections.
+//! Locates the cluster node that serves a key, using `CLUSTER SLOTS` and `MOVED` redirections.
 //!
 //! ```text
 //!  key ─▶ slot ─▶ CLUSTER SLOTS ─▶ node ─▶ reply
@@ -13,12 +13,12 @@ use crate::address::NodeAddress;
 
 /// Maximum number of redirections for a command.
 const MAX_REDIRECTIONS: usize = 5;
-/// Default timeout for the election of a new leader.
+/// Default time to wait for a new leader to be elected.
 const REPLACED_WITHIN: Duration = Duration::from_secs(10);
-/// Delay between two attempts. Some nodes may not know a new leader yet.
+/// Delay between retries, which gives nodes time to learn about a new leader.
 pub const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// An entry of `CLUSTER SLOTS`. The caller must check the numbers of the slots.
+/// One entry of a `CLUSTER SLOTS` reply. The caller must validate the slot numbers.
 pub struct SlotRange {
     pub first: i64,
     pub last: i64,
@@ -27,7 +27,7 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
-    /// The entries of a reply. Skips malformed ones.
+    /// Parses the entries of a `CLUSTER SLOTS` reply, skipping malformed ones.
     pub fn all(reply: &Value) -> impl Iterator<Item = SlotRange> {
         reply.elements().iter().filter_map(|entry| match entry.elements() {
             [Value::Integer(first), Value::Integer(last), leader, replicas @ ..] => {
@@ -43,7 +43,7 @@ impl SlotRange {
     }
 }
 
-/// The node to which an error reply redirects, if it is `MOVED`.
+/// Returns the target node of a `MOVED` error, or `None` for any other error.
 pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
     if error.kind() != ErrorKind::Moved {
         return None;
@@ -51,7 +51,7 @@ pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
     NodeAddress::parse(error.details()?.rsplit(' ').next()?)
 }
 
-/// Limits the time for attempts to reach a leader.
+/// Bounds the total time spent retrying to reach a leader.
 pub struct LeaderWait {
     timeout: Duration,
     /// When the first attempt failed.
@@ -74,7 +74,7 @@ impl LeaderWait {
         self.since = None;
     }
 
-    /// Waits before the next attempt. Returns false after the timeout.
+    /// Sleeps before the next attempt. Returns `false` once the timeout has expired.
     #[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
     pub fn again(&mut self) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
@@ -83,7 +83,7 @@ impl LeaderWait {
     }
 }
 
-/// Counts the redirections of a command.
+/// Tracks and limits the redirections followed for one command.
 #[derive(Default)]
 pub struct Moves {
     followed: usize,
@@ -91,13 +91,13 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Waits up to `timeout` for a new leader.
+    /// Creates a redirection tracker that waits up to `timeout` for a new leader.
     pub fn new(timeout: Duration) -> Moves {
         Moves { followed: 0, wait: LeaderWait::new(timeout) }
     }
 
-    /// The node to which this error redirects. `None` if it is another error, or after too many
-    /// redirections, as when two nodes redirect to each other.
+    /// Returns the node to which `error` redirects. Returns `None` if it is not a `MOVED` error or
+    /// the redirection limit is reached, as happens when two nodes redirect to each other.
     pub fn next(&mut self, error: &ErrorReply) -> Option<NodeAddress> {
         let place = moved_to(error).filter(|_| self.followed < MAX_REDIRECTIONS)?;
         self.followed += 1;
@@ -107,8 +107,8 @@ impl Moves {
         Some(place)
     }
 
-    /// Called if the new leader cannot be reached, possibly because another node is about to take
-    /// over. Waits, and returns whether to try again.
+    /// Handles an unreachable redirection target, which may mean that a failover is in progress.
+    /// Sleeps briefly and returns whether to retry.
     pub fn missed(&mut self) -> bool {
         self.followed = 0;
         self.wait.again()

@@ -12,24 +12,24 @@ const READ_BUFFER: usize = 64 << 10;
 /// Why a connection failed.
 #[derive(Debug)]
 pub enum ConnectionError {
-    /// The server or the network closed it.
+    /// The server or the network closed the connection.
     Closed,
-    /// The reply may still arrive: the caller can wait for it again.
+    /// The operation timed out. The reply may still arrive, so the caller can wait for it again.
     Timeout,
     /// The server sent an invalid reply.
     Invalid(ReplyError),
-    /// An error of the operating system, or a reply above the limit.
+    /// An I/O error occurred, or a reply exceeded the size limit.
     Io(io::Error),
 }
 
-/// An open connection. Replies arrive in the order of the commands. Data that is no reply, such as
-/// an RDB file, is read through [`BufRead`].
+/// An open connection to a server. Replies arrive in the order in which the commands were sent. Raw
+/// data, such as an RDB file, can be read through [`BufRead`].
 pub struct Connection<S = Stream> {
     input: BufReader<S>,
     decoder: ReplyDecoder,
     /// Maximum length of a reply, in bytes.
     max_reply: u64,
-    /// The bytes of an incomplete reply that were read.
+    /// Number of bytes read so far for the current, incomplete reply.
     received: u64,
 }
 
@@ -38,13 +38,13 @@ impl<S: Read + Write> Connection<S> {
         Connection::with_capacity(READ_BUFFER, stream)
     }
 
-    /// A connection that reads up to `capacity` bytes at once.
+    /// Creates a connection with a read buffer of `capacity` bytes.
     pub fn with_capacity(capacity: usize, stream: S) -> Connection<S> {
         let input = BufReader::with_capacity(capacity, stream);
         Connection { input, decoder: ReplyDecoder::default(), max_reply: u64::MAX, received: 0 }
     }
 
-    /// Limits the length of a reply, in bytes. Push messages that are skipped before it count too.
+    /// Limits each reply to `max_reply` bytes, including any push messages skipped before it.
     pub fn with_max_reply(self, max_reply: u64) -> Connection<S> {
         Connection { max_reply, ..self }
     }
@@ -57,12 +57,12 @@ impl<S: Read + Write> Connection<S> {
         self.input.get_mut()
     }
 
-    /// The bytes that were received and not read.
+    /// Returns the buffered bytes that have been received but not yet consumed.
     pub fn buffer(&self) -> &[u8] {
         self.input.buffer()
     }
 
-    /// Drops the bytes that were received and not read.
+    /// Returns the underlying stream, discarding any buffered input.
     pub fn into_inner(self) -> S {
         self.input.into_inner()
     }
@@ -79,7 +79,7 @@ impl<S: Read + Write> Connection<S> {
         Ok(stream.write_all(commands).and_then(|()| stream.flush())?)
     }
 
-    /// The next reply. Skips push messages.
+    /// Reads the next reply, skipping push messages.
     pub fn reply(&mut self) -> Result<Value, ConnectionError> {
         loop {
             let value = self.decode()?;
@@ -90,7 +90,7 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// The next reply or push message.
+    /// Reads the next reply or push message.
     pub fn receive(&mut self) -> Result<Value, ConnectionError> {
         self.decode().inspect(|_| self.received = 0)
     }
@@ -160,7 +160,8 @@ mod tests {
 
     use super::*;
 
-    /// The outcomes of `reply`, after each part has arrived. Replies may have 10 bytes.
+    /// Sends each part in turn and returns the result of calling `reply` after it. Replies are
+    /// limited to 10 bytes.
     fn outcomes(parts: &[&str]) -> Vec<String> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();

@@ -1,8 +1,8 @@
-//! The reply to `INFO`.
+//! Parses the reply to `INFO`.
 
 use aryavarth_resp::Value;
 
-/// Lines of the form `name:value`.
+/// The text of an `INFO` reply, which consists of `name:value` lines.
 #[derive(Default)]
 pub struct Info(String);
 
@@ -11,7 +11,7 @@ impl Info {
         Info(text.into())
     }
 
-    /// `None` if the reply is no text.
+    /// Wraps an `INFO` reply. Returns `None` if the reply is not a string.
     pub fn from_reply(reply: &Value) -> Option<Info> {
         match reply {
             Value::Bulk(bytes) => Some(Info::new(String::from_utf8_lossy(bytes))),
@@ -32,19 +32,20 @@ impl Info {
         self.get(name)?.parse().ok()
     }
 
-    /// `standalone`, `cluster` or `sentinel`. Valkey has its own name for the field.
+    /// Returns the server mode (`standalone`, `cluster` or `sentinel`), accepting both the Redis
+    /// and the Valkey field name.
     pub fn mode(&self) -> Option<&str> {
         self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
 
-    /// The databases that have keys, and how many.
+    /// Returns the number and key count of each non-empty database.
     pub fn databases(&self) -> impl Iterator<Item = (u64, u64)> {
         self.fields().filter_map(|(name, value)| {
             Some((name.strip_prefix("db")?.parse().ok()?, Info::part(value, "keys")?.parse().ok()?))
         })
     }
 
-    /// A part of a value of the form `name=part,name=part`.
+    /// Extracts the subfield `name` from a comma-separated field value such as `keys=1,expires=0`.
     pub fn part<'v>(value: &'v str, name: &str) -> Option<&'v str> {
         value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
     }

@@ -1,15 +1,21 @@
-//! The blocking client of the Redis protocol: for the command line, for the server when it asks
-//! itself or another server, and for tests.
+//! A blocking client for the Redis protocol. It is used by the command-line tool, by the server
+//! when it queries itself or another server, and by tests.
+//!
+//! A caller connects a `Stream` to an `Address` and wraps it in a `Connection`, which sends
+//! commands and returns parsed replies. Helpers interpret specific replies, such as `INFO` output
+//! and cluster redirects. Policy stays with the caller: after a `MOVED` reply, for example, this
+//! crate parses the new address, but the caller reconnects and resends.
 //!
 //! ```text
 //!  Address ─▶ Stream (TCP, TLS, a Unix socket) ─┬─▶ Connection ─▶ Value ─▶ Info, SlotRange, moved_to
 //!             or any other Read + Write ────────┘        └─▶ questions to a Sentinel; the start of PSYNC
 //! ```
 //!
-//! Invariants:
-//! - No command is sent twice. The caller decides on retries, and writes the error messages.
-//! - Memory use depends on the bytes that a server sends, never on the lengths that it announces.
-//! - No error and no `Debug` output contains a password.
+//! # Invariants
+//! - No command is sent twice. The caller decides whether to retry and how to word error messages.
+//! - Memory use depends on the bytes that a server actually sends, never on the lengths that it
+//!   declares.
+//! - Passwords never appear in errors or `Debug` output.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

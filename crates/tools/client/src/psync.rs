@@ -1,4 +1,5 @@
-//! What a master sends to a replica before its RDB file. The header of the file is no valid reply.
+//! Reads the preamble that a master sends to a replica before the RDB file. It is read line by
+//! line, because the file's header is not a valid RESP reply.
 //!
 //! ```text
 //!  +FULLRESYNC id offset\r\n   \n \n …   $<length>\r\n <RDB>
@@ -11,14 +12,14 @@ use aryavarth_resp::Command;
 
 use crate::connection::Connection;
 
-/// Maximum length of a line, in bytes. A longer one is cut.
+/// Maximum length of a line in bytes. Longer lines are truncated.
 const MAX_LINE: u64 = 4096;
 
-/// Where an RDB file ends.
+/// How the end of an RDB transfer is determined: by a byte count or by an end marker.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RdbLength {
     Bytes(u64),
-    /// These bytes follow it.
+    /// The RDB file is terminated by this end marker.
     Until(Vec<u8>),
 }
 
@@ -39,7 +40,7 @@ impl<S: Read + Write> Connection<S> {
         self.line()
     }
 
-    /// The next line that is no heartbeat.
+    /// Reads the next line, skipping the empty lines that the master sends as heartbeats.
     pub fn line(&mut self) -> io::Result<String> {
         loop {
             let mut line = Vec::new();

@@ -1,9 +1,9 @@
-//! Rebuilds the `FT.CREATE` of an index from what a Redis says of it. RDB files have the definitions, too, but
-//! their format changes with most releases.
+//! Reconstructs the `FT.CREATE` command for an index by querying a Redis server. RDB files also
+//! contain index definitions, but their format changes with most releases.
 
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 
-/// The names in `index_definition`, and their options.
+/// Maps the `index_definition` fields of `FT.INFO` to the corresponding `FT.CREATE` options.
 const OPTIONS: [(&str, &str); 6] = [
     ("key_type", "ON"),
     ("filter", "FILTER"),
@@ -12,7 +12,8 @@ const OPTIONS: [(&str, &str); 6] = [
     ("score_field", "SCORE_FIELD"),
     ("payload_field", "PAYLOAD_FIELD"),
 ];
-/// The names in the attribute of a vector, in capital letters, and their options.
+/// Maps the vector parameters reported by `FT.INFO`, in upper case, to the corresponding
+/// `FT.CREATE` options.
 const VECTOR_OPTIONS: [(&str, &str); 7] = [
     ("DATA_TYPE", "TYPE"),
     ("DIM", "DIM"),
@@ -22,7 +23,8 @@ const VECTOR_OPTIONS: [(&str, &str); 7] = [
     ("EF_RUNTIME", "EF_RUNTIME"),
     ("EPSILON", "EPSILON"),
 ];
-/// Only the plan of a query shows `PHONETIC`: it has the sound of the word.
+/// A probe word for detecting the `PHONETIC` option, which is visible only as the word's phonetic
+/// code in a query plan.
 const PHONETIC_WORD: &str = "smith";
 const PHONETIC_SOUND: &str = "<SM0";
 const MALFORMED: &str = "FT.INFO has an unknown form";
@@ -31,28 +33,30 @@ type Words = Vec<Vec<u8>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SearchIndex {
-    /// The arguments of `FT.CREATE` after the name.
+    /// The arguments of `FT.CREATE` that follow the index name.
     pub words: Words,
-    /// The type and the prefixes of the keys, and the path, name and type of each field. All servers show
-    /// these in the same way.
+    /// The part of the definition that all servers report identically: the key type, the key
+    /// prefixes, and each field's path, name and type.
     pub outline: Words,
 }
 
 impl SearchIndex {
-    /// The names in the reply to `FT._LIST`.
+    /// Returns the index names in an `FT._LIST` reply.
     pub fn names(list: &Value) -> Words {
         list.elements().iter().filter_map(word).collect()
     }
 
-    /// The name of the index in the reply to `FT.INFO`, which also takes an alias.
+    /// Returns the real index name from an `FT.INFO` reply, which may have been requested through
+    /// an alias.
     pub fn name_in(info: &Value) -> Option<Vec<u8>> {
         word(field(info, "index_name")?)
     }
 
-    /// Asks a server for one index. The inner error says why it cannot be created elsewhere.
+    /// Fetches the definition of one index from a server. The inner error explains why the index
+    /// cannot be recreated elsewhere.
     ///
     /// # Errors
-    /// Those of `ask`.
+    /// Returns any error from the callback that sends the commands.
     pub fn ask<E>(
         name: &[u8],
         mut ask: impl FnMut(&Command) -> Result<Value, E>,
@@ -75,11 +79,11 @@ impl SearchIndex {
         })
     }
 
-    /// Reads the reply to `FT.INFO` in RESP2. Unknown statistics are ignored. Unknown options stay among the
-    /// words, so that the server that gets them refuses them by name.
+    /// Parses an `FT.INFO` reply in RESP2. Unknown statistics are ignored. Unknown options are kept
+    /// as arguments, so that the destination server can reject them by name.
     ///
     /// # Errors
-    /// If the reply is an error, or lacks a part of the definition.
+    /// Fails if the reply is an error or part of the definition is missing.
     pub fn of_info(info: &Value) -> Result<SearchIndex, String> {
         if let Value::Error(error) = info {
             return Err(error.to_string());
@@ -91,7 +95,7 @@ impl SearchIndex {
         let options = OPTIONS.iter().filter_map(|(name, it)| Some([(*it).into(), value(name)?]));
         let mut words: Words = options.flatten().collect();
         words.extend(counted("PREFIX", prefixes));
-        // Redis leaves out a score of 0.
+        // Redis omits the default score when it is 0.
         words.extend(["SCORE".into(), value("default_score").unwrap_or("0".into())]);
         if value("indexes_all").is_some_and(|it| it == b"true") {
             words.extend(["INDEXALL", "ENABLE"].map(Vec::from));
@@ -118,7 +122,7 @@ impl SearchIndex {
     }
 }
 
-/// What follows `VECTOR`.
+/// Builds the `FT.CREATE` arguments that follow `VECTOR` for a vector field.
 fn vector(attribute: &[Vec<u8>]) -> Result<Words, &'static str> {
     let (algorithm, mut rest) = match attribute {
         [name, algorithm, rest @ ..] if name == b"algorithm" => (algorithm, rest),
@@ -156,7 +160,7 @@ fn word(value: &Value) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Words and nested lists in brackets.
+    /// Builds a reply array from tokens, in which brackets delimit nested arrays.
     fn list<'w>(words: &mut impl Iterator<Item = &'w str>) -> Value {
         let next = || match words.next()? {
             "]" => None,

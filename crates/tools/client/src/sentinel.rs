@@ -1,4 +1,4 @@
-//! What a Sentinel knows of its masters, and of other Sentinels.
+//! Queries a Sentinel for the masters that it monitors and for its peer Sentinels.
 
 use std::io::{Read, Write};
 
@@ -9,7 +9,7 @@ use crate::connection::{Connection, ConnectionError};
 use crate::info::Info;
 
 impl Info {
-    /// The names and addresses of the masters that a Sentinel watches.
+    /// Returns the names and addresses of the masters that a Sentinel monitors.
     pub fn sentinel_masters(&self) -> impl Iterator<Item = (&str, Option<NodeAddress>)> {
         self.fields().filter(|(field, _)| field.starts_with("master")).filter_map(|(_, master)| {
             let address = Info::part(master, "address").and_then(NodeAddress::parse);
@@ -25,7 +25,7 @@ impl<S: Read + Write> Connection<S> {
         Ok(NodeAddress::from_reply(&reply))
     }
 
-    /// Asks a Sentinel for the others that watch the master with this name.
+    /// Asks a Sentinel for the other Sentinels that monitor the named master.
     pub fn other_sentinels(&mut self, name: &str) -> Result<Vec<NodeAddress>, ConnectionError> {
         let reply = self.ask(&cmd("SENTINEL").arg("SENTINELS").arg(name))?;
         let address = |other: &Value| {

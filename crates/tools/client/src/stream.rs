@@ -19,15 +19,15 @@ pub enum Stream {
     Unix(UnixStream),
 }
 
-/// How to begin TLS.
+/// The client-side settings for a TLS handshake.
 #[derive(Clone)]
 pub struct Tls {
     pub config: Arc<ClientConfig>,
-    /// The name of the server in its certificate, if it is not that of the host.
+    /// The server name to expect in the certificate, if it differs from the host name.
     pub name: Option<String>,
 }
 
-/// Why there is no connection.
+/// An error encountered while connecting to a server.
 #[derive(Debug)]
 pub enum ConnectError {
     /// The server did not accept the connection.
@@ -43,8 +43,8 @@ impl From<io::Error> for ConnectError {
 }
 
 impl Stream {
-    /// Connects to the first address of the host that answers. `timeout` applies to this, and then
-    /// to each read and write. A host that is an absolute path is a Unix socket.
+    /// Connects to the first reachable address of `host`, or to a Unix socket if `host` is an
+    /// absolute path. `timeout` applies to connecting and to each subsequent read and write.
     pub fn connect(
         host: &str,
         port: u16,
@@ -66,7 +66,7 @@ impl Stream {
         }
     }
 
-    /// Whether the server has closed the connection, without waiting.
+    /// Returns whether the server has closed the connection. Does not block.
     pub fn is_closed(&self) -> bool {
         match recv(self, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
             Ok((bytes, _)) => bytes == 0,
@@ -74,7 +74,7 @@ impl Stream {
         }
     }
 
-    /// From now on, reads and writes fail instead of waiting.
+    /// Switches the stream to non-blocking mode, in which reads and writes fail instead of waiting.
     pub fn set_nonblocking(&self) -> io::Result<()> {
         match self {
             Stream::Plain(stream) => stream.set_nonblocking(true),
@@ -94,13 +94,15 @@ impl Stream {
 }
 
 impl Tls {
-    /// Begins TLS on a socket to `host`, within the timeouts of the socket.
+    /// Performs the TLS handshake on a socket connected to `host`, subject to the socket's
+    /// timeouts.
     pub fn handshake(&self, host: &str, mut socket: TcpStream) -> Result<Stream, ConnectError> {
         let name = self.name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let mut connection =
             ClientConnection::new(Arc::clone(&self.config), name).map_err(io::Error::other)?;
-        // The handshake runs now, so that a certificate error is reported as one.
+        // Complete the handshake eagerly, so that a bad certificate is reported as a handshake
+        // error.
         while connection.is_handshaking() {
             connection.complete_io(&mut socket).map_err(ConnectError::Handshake)?;
         }
@@ -108,7 +110,8 @@ impl Tls {
     }
 }
 
-/// Connects to the first address of the host that answers, and never to a Unix socket.
+/// Opens a TCP connection to the first reachable address of `host`, which is never interpreted as a
+/// Unix socket path.
 pub fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (host, port).to_socket_addrs()? {
@@ -130,7 +133,8 @@ impl AsFd for Stream {
     }
 }
 
-/// Reads without sending the rest of earlier writes first: the server may take it only after its replies were read.
+/// Reads from a TLS stream without first flushing pending writes, because the server may not accept
+/// more input until its replies have been read.
 fn read_tls(
     StreamOwned { conn, sock }: &mut StreamOwned<ClientConnection, TcpStream>,
     buffer: &mut [u8],
@@ -155,11 +159,11 @@ impl Read for Stream {
                 Stream::Unix(stream) => stream.read(buffer),
             };
             match read {
-                // Interrupted, as after `SIGSTOP` and `SIGCONT`. Callers that check for signals use
-                // short timeouts.
+                // Retry an interrupted read, as happens after `SIGSTOP` and `SIGCONT`. Callers that
+                // need to notice signals use short timeouts.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // The server closed the connection without a TLS alert. No more data follows in
-                // either case.
+                // The server closed the connection without a TLS alert. Treat this as a normal end
+                // of stream.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
                 read => return read,
             }

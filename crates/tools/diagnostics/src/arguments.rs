@@ -1,5 +1,5 @@
-//! The arguments of this process. Every user of the machine can read them, so secrets in them are
-//! overwritten: `ps` shows `--requirepass ******`.
+//! Hides secrets in the command-line arguments of this process. Any user on the machine can read
+//! the arguments, so secrets are overwritten in place and `ps` shows `--requirepass ******`.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -11,24 +11,27 @@ use std::sync::OnceLock;
 pub enum SecretValues {
     None,
     First,
-    /// All words before the next option.
+    /// All arguments up to the next option are secret.
     All,
 }
 
-/// The name of the program and its arguments, with their secrets. `std::env::args_os` lacks them.
+/// Returns the original program name and arguments, including the secrets that are masked in
+/// `std::env::args_os`.
 pub fn given() -> &'static [OsString] {
     static GIVEN: OnceLock<Vec<OsString>> = OnceLock::new();
     GIVEN.get_or_init(|| std::env::args_os().collect())
 }
 
-/// Replaces the `--version` of clap, to add the `-v` of the programs of Redis.
+/// Returns a replacement for clap's `--version` option that also accepts `-v`, as the Redis
+/// programs do.
 pub fn version_option() -> clap::Arg {
     let option = clap::Arg::new("version").long("version").short('V').short_alias('v');
     option.action(clap::ArgAction::Version).help("Print version")
 }
 
-/// Overwrites the secret values of options, and logins and queries in URLs. `secrets_of` gets the
-/// name of an option without dashes. Does nothing on a system without the `/proc` of Linux.
+/// Masks secret option values, and the credentials and query strings of URLs, in the process's
+/// arguments. `secrets_of` receives each option name without its dashes. Does nothing on systems
+/// without Linux's `/proc`.
 pub fn hide_secrets(secrets_of: impl Fn(&[u8]) -> SecretValues) {
     let mut words: Vec<Vec<u8>> =
         given().iter().map(|word| word.as_encoded_bytes().to_vec()).collect();
@@ -71,7 +74,8 @@ fn mask_url(word: &mut [u8]) {
     rest[query..].fill(b'*');
 }
 
-/// Replaces `line` in the memory from which the kernel reads the arguments.
+/// Overwrites `line` with `masked` in the memory from which the kernel reads the process's
+/// arguments.
 #[expect(clippy::disallowed_methods, reason = "the process is no part of the store")]
 fn overwrite(line: &[u8], masked: &[u8]) -> Option<()> {
     // `arg_start` is field 48 in proc_pid_stat(5). Field 2 is the name, which may have spaces.
@@ -80,7 +84,8 @@ fn overwrite(line: &[u8], masked: &[u8]) -> Option<()> {
     let memory = File::options().read(true).write(true).open("/proc/self/mem").ok()?;
     let mut found = vec![0; line.len()];
     memory.read_exact_at(&mut found, start).ok()?;
-    // Under an emulator or a loader, this address holds other arguments.
+    // Write only if the contents match, because under an emulator or loader this address holds
+    // different arguments.
     (found == line).then(|| memory.write_all_at(masked, start).ok())?
 }
 

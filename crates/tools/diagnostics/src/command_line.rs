@@ -1,24 +1,25 @@
-//! Command lines in hints. Users can paste them into a shell.
+//! Builds the command lines suggested in error hints, quoted so that users can paste them into a
+//! shell.
 
 use std::ffi::OsStr;
 use std::fmt;
 
-/// A command line of `aryavarth`. `Display` writes it in backquotes.
+/// A suggested `aryavarth` command line. Its `Display` implementation wraps it in backticks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandLine(String);
 
 impl CommandLine {
-    /// A command on the store in `directory`.
+    /// Starts a command line that operates on the store in `directory`.
     pub fn in_directory(directory: impl AsRef<OsStr>) -> CommandLine {
         CommandLine("aryavarth --dir".to_owned()).argument(directory)
     }
 
-    /// A command on the server at `address`, such as `127.0.0.1:6379`.
+    /// Starts a command line that connects to the server at `address`, such as `127.0.0.1:6379`.
     pub fn at_server(address: &str) -> CommandLine {
         CommandLine("aryavarth --addr".to_owned()).argument(address)
     }
 
-    /// Appends words that need no quotes: names of commands and options, and placeholders.
+    /// Appends text that needs no quoting, such as command names, option names and placeholders.
     pub fn words(mut self, words: &str) -> CommandLine {
         self.0.push(' ');
         self.0.push_str(words);
@@ -37,7 +38,7 @@ impl fmt::Display for CommandLine {
     }
 }
 
-/// An argument for a shell, in quotes if it has special characters.
+/// Formats an argument for a shell, quoting it if it contains special characters.
 pub fn quoted(argument: impl AsRef<OsStr>) -> String {
     let text = argument.as_ref().display().to_string();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+,:@%=".contains(&byte);

@@ -1,4 +1,4 @@
-//! Exit codes. Failures that a script handles differently have different codes.
+//! Process exit codes. Failures that a script may need to handle differently have distinct codes.
 
 use std::fmt::Write as _;
 
@@ -18,9 +18,9 @@ pub enum Exit {
     Locked = 4,
     /// The disk is full.
     DiskFull = 5,
-    /// The operating system reported another error for a file.
+    /// A file operation failed with an I/O error that has no more specific exit code.
     Io = 6,
-    /// The write may or may not be applied.
+    /// The write may or may not have been applied.
     OutcomeUnknown = 7,
     /// There is no store in the directory.
     NoStore = 8,
@@ -38,11 +38,11 @@ pub enum Exit {
     Refused = 14,
     /// A thread of the server panicked, so the process exited.
     Panicked = 15,
-    /// `cluster status`: copies of shards are missing.
+    /// `cluster status` found that some shard replicas are missing.
     AtRisk = 16,
-    /// `cluster status`: shards do not serve.
+    /// `cluster status` found that some shards are unavailable.
     Down = 17,
-    /// `changes`: some changes are missing.
+    /// The `changes` command found that part of the change stream is missing.
     ChangesLost = 18,
 }
 
@@ -70,12 +70,12 @@ impl Exit {
         Exit::ChangesLost,
     ];
 
-    /// The exit code of the process.
+    /// Returns the numeric process exit code.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The `kind` in `{"error":{"kind":…}}`.
+    /// Returns the name used as `kind` in JSON errors: `{"error":{"kind":…}}`.
     pub fn kind(self) -> &'static str {
         match self {
             Exit::Done => "done",
@@ -100,7 +100,7 @@ impl Exit {
         }
     }
 
-    /// The description in `--help`.
+    /// Returns the description of this exit code shown in `--help`.
     pub fn meaning(self) -> &'static str {
         match self {
             Exit::Done => "success (also if the reader of the output closes it early)",
@@ -130,7 +130,7 @@ impl Exit {
     }
 }
 
-/// The table at the end of `--help`.
+/// Returns the table of exit codes printed at the end of `--help`.
 pub fn table() -> String {
     let mut table = "Exit codes (and \"kind\" of errors with --json):\n".to_owned();
     for exit in Exit::ALL {

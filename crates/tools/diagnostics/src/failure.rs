@@ -1,4 +1,4 @@
-//! Errors of commands, and how they are printed.
+//! The error type of command-line operations, which is printed either as text or as JSON.
 //!
 //! ```text
 //! text:  aryavarth: no store in /tmp/x; check the directory
@@ -18,14 +18,14 @@ use crate::permission;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// Text for people.
+    /// Human-readable text.
     Text,
-    /// JSON for programs, one object a line.
+    /// Machine-readable JSON, with one object per line.
     Json,
 }
 
 impl Style {
-    /// The style with or without `--json`.
+    /// Returns the output style selected by the `--json` flag.
     pub fn of(json: bool) -> Style {
         if json { Style::Json } else { Style::Text }
     }
@@ -36,17 +36,17 @@ pub type Result<T> = std::result::Result<T, Failure>;
 /// Why a command failed or stopped early.
 #[derive(Debug)]
 pub enum Failure {
-    /// An error to print.
+    /// An error whose message still has to be printed.
     Reported {
         exit: Exit,
-        /// The error in one line.
+        /// A one-line description of the error.
         message: String,
-        /// What the user can do, if the message does not say so.
+        /// A suggested next step for the user, if the message does not already give one.
         hint: Option<String>,
     },
-    /// A failure that the output has explained already.
+    /// A failure that the command's output has already explained, so nothing more is printed.
     Shown { exit: Exit },
-    /// The reader of standard output has closed it, as `head` does. This is no error.
+    /// The reader closed standard output early, as `head` does. This is not treated as an error.
     ReaderGone,
 }
 
@@ -72,7 +72,8 @@ impl Failure {
         Failure::new(Exit::NotFound, "Key not found")
     }
 
-    /// The operating system reported an error for `operation` on the user's file.
+    /// Creates a failure for an I/O error that occurred during `operation` on a user-specified
+    /// file.
     pub fn file(operation: &str, path: &Path, source: &io::Error) -> Failure {
         let exit = match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::DiskFull,
@@ -93,8 +94,8 @@ impl Failure {
         self
     }
 
-    /// The failure of a command of which a part was done. Since something was changed,
-    /// `Unreachable` becomes `OutcomeUnknown`.
+    /// Marks the failure as occurring after the partial progress described by `done`. Because data
+    /// has already changed, `Unreachable` becomes `OutcomeUnknown`.
     pub fn after_part(mut self, done: &str) -> Failure {
         if let Failure::Reported { exit: exit @ Exit::Unreachable, .. } = &mut self {
             *exit = Exit::OutcomeUnknown;
@@ -102,7 +103,7 @@ impl Failure {
         self.prefixed(&format!("after {done}"))
     }
 
-    /// Adds a hint if the failure is of this kind.
+    /// Sets `advice` as the hint if the failure's exit code is `kind`.
     pub fn hinted(mut self, kind: Exit, advice: impl Into<String>) -> Failure {
         if let Failure::Reported { exit, hint, .. } = &mut self
             && *exit == kind
@@ -112,7 +113,7 @@ impl Failure {
         self
     }
 
-    /// Adds a hint if the failure is of this kind and has none.
+    /// Sets `advice` as the hint if the failure's exit code is `kind` and it has no hint yet.
     pub fn hinted_if_bare(self, kind: Exit, advice: impl Into<String>) -> Failure {
         match self {
             Failure::Reported { hint: Some(_), .. } => self,
@@ -180,7 +181,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// The place and the kind of a corruption, without advice.
+/// Describes the location and kind of a corruption, omitting the recovery advice.
 pub fn finding(error: &Error) -> String {
     match error {
         Error::Corrupt { path, offset, detail } => {
@@ -204,7 +205,7 @@ pub fn warn(style: Style, exit: Exit, message: &str) {
     });
 }
 
-/// Prints an error of the command line, or the help or version that was requested.
+/// Prints a usage error, or the requested help or version text, and returns the exit code.
 pub fn misused(error: &clap::Error) -> ExitCode {
     let wants_json = std::env::args_os().any(|argument| argument == "--json");
     if error.use_stderr() && wants_json {
@@ -216,7 +217,7 @@ pub fn misused(error: &clap::Error) -> ExitCode {
     ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Done }.code())
 }
 
-/// The lines before the usage, joined to one line.
+/// Returns the lines of a clap error that precede the usage text, joined into one line.
 fn first_paragraph(text: &str) -> String {
     let lines: Vec<&str> =
         text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
@@ -235,7 +236,7 @@ pub fn print_to_stderr(text: &str) {
     let _ = writeln!(stderr, "{text}");
 }
 
-/// Whether standard error is a terminal, so that progress bars are useful.
+/// Returns whether standard error is a terminal, in which case progress bars are useful.
 pub fn stderr_is_watched() -> bool {
     io::stderr().is_terminal()
 }

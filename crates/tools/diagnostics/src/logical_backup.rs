@@ -1,4 +1,5 @@
-//! Recognises the directory of a logical backup, which both programs refuse to use as a store.
+//! Detects a directory that holds a logical backup, so that neither the server nor the command-line
+//! tool uses it as a store.
 #![allow(clippy::disallowed_methods, reason = "it only lists a directory, which is no store")]
 
 use std::fs;
@@ -11,7 +12,7 @@ use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Whether `directory` has the folder of a history of backups, and no store.
+/// Returns whether `directory` contains a backup history folder and no store.
 pub fn is_in(directory: &Path) -> bool {
     let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_history = |entry: fs::DirEntry| {
@@ -19,11 +20,11 @@ pub fn is_in(directory: &Path) -> bool {
         entry.file_name().as_encoded_bytes().starts_with(b"history-")
             && fs::read_dir(entry.path()).into_iter().flatten().flatten().any(has_shard)
     };
-    // An error is reported when the store is opened.
+    // An error from looking for the store is ignored here, because opening the store reports it.
     entries.any(is_history) && matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
 }
 
-/// Fails with [`Exit::NoStore`] if `directory` has a logical backup.
+/// Fails with [`Exit::NoStore`] if `directory` contains a logical backup.
 pub fn refuse(directory: &Path) -> Result<()> {
     if !is_in(directory) {
         return Ok(());

@@ -10,7 +10,7 @@ use aryavarth::{Error, is_store_folder};
 
 use crate::command_line::quoted;
 
-/// Advice for an error. `None` if it is not about permissions.
+/// Returns a hint for resolving a permission error, or `None` for other kinds of error.
 pub fn advice(error: &Error) -> Option<String> {
     let Error::Io { path, source, .. } = error else { return None };
     match source.kind() {
@@ -24,8 +24,8 @@ pub fn advice(error: &Error) -> Option<String> {
 
 fn ask_owner(path: &Path) -> String {
     let is_new = is_to_be_created(path);
-    // In a directory without access, the owner of a file is unknown, so the directory's owner is
-    // used.
+    // The owner of a file in an inaccessible directory cannot be read, so fall back to the
+    // directory's owner.
     let visible = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?.uid())));
     let Some((path, owner)) = visible else {
         return "run the command as the user who owns the store".to_owned();
@@ -44,7 +44,7 @@ fn ask_owner(path: &Path) -> String {
     format!("{shown} belongs to the user {owner}: run the command as that user (`sudo -u {owner}`)")
 }
 
-/// Whether `path` is to be created outside of an existing store.
+/// Returns whether `path` does not exist yet and would be created outside any existing store.
 fn is_to_be_created(path: &Path) -> bool {
     let is_missing = |path: &Path| {
         fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
@@ -52,7 +52,8 @@ fn is_to_be_created(path: &Path) -> bool {
     is_missing(path) && !path.parent().is_some_and(|it| is_store_folder(it) && it.exists())
 }
 
-/// The name of a user, or the id in the notation of `sudo`.
+/// Returns the name of the user with this ID, falling back to the numeric notation that `sudo`
+/// accepts.
 fn user_name(id: u32) -> String {
     let id = id.to_string();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();

@@ -1,10 +1,10 @@
-//! The mark by which an RDB file says which store wrote it, and at which position.
+//! The marker in an RDB file that records which store wrote the file, and at which sequence number.
 //!
 //! ```text
 //!  aryavarth-saved  redis;1234;5f3a9c0e71b2d846;      lineage; last write; id of the store
 //! ```
 //!
-//! It is an auxiliary field near the start of the file, which Redis ignores.
+//! The marker is an auxiliary field near the start of the file, which Redis ignores.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
 use std::fs::File;
@@ -14,10 +14,11 @@ use std::path::Path;
 use aryavarth::Sequence;
 
 const MARK: &str = "aryavarth-saved";
-/// Number of bytes at the start of an RDB file that contain the mark.
+/// Number of bytes at the start of an RDB file that are searched for the marker.
 const HEADER_LENGTH: u64 = 256;
 
-/// The program whose files were in the directory. Each has its own form for deadlines of hash fields.
+/// Whether the files in the data directory came from Redis or Valkey. The two encode hash field
+/// expiration times differently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lineage {
     #[default]
@@ -25,12 +26,13 @@ pub enum Lineage {
     Valkey,
 }
 
-/// What the start of an RDB file says of its origin.
+/// The origin of an RDB file, as recorded near the start of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The last write that the file has of the store that wrote it. `None` if another program wrote it.
+    /// Sequence number of the last write included in the file, or `None` if another program wrote
+    /// the file.
     pub sequence: Option<Sequence>,
-    /// The id of that store. Early builds wrote none.
+    /// The ID of the store that wrote the file. Early builds did not record it.
     pub store: Option<u64>,
     pub lineage: Lineage,
 }
@@ -40,7 +42,8 @@ impl Header {
         Header { sequence: Some(sequence), store: Some(store), lineage: Lineage::Redis }
     }
 
-    /// The default if the file cannot be read.
+    /// Reads the header of the RDB file at `path`. Returns the default header if the file is
+    /// unreadable.
     pub fn of(path: &Path) -> Header {
         let mut start = Vec::new();
         let _ = File::open(path).and_then(|it| it.take(HEADER_LENGTH).read_to_end(&mut start));
@@ -58,7 +61,7 @@ impl Header {
         }
     }
 
-    /// The name and the value of the mark.
+    /// Returns the name and value of the RDB auxiliary field that encodes this header.
     pub fn setting(self) -> (&'static str, String) {
         let lineage = if self.lineage == Lineage::Valkey { "valkey" } else { "redis" };
         let sequence = self.sequence.map_or(0, |it| it.0);

@@ -17,24 +17,25 @@ pub struct Cluster {
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Run a cluster on this machine until Ctrl-C, to try it
+    /// Run a local trial cluster until Ctrl-C is pressed
     #[command(after_help = examples::CLUSTER_START)]
     Start(Start),
-    /// Found a cluster, once, of nodes that wait with the same --join; --addr names any of them
+    /// Bootstrap a new cluster from waiting nodes that share the same --join; run it once, with
+    /// --addr set to any of them
     Init(Init),
-    /// Show the state of the cluster and its nodes; exit code 0 if all is well, 16 if copies are
+    /// Show the state of the cluster and its nodes; exit code 0 if healthy, 16 if replicas are
     /// missing, 17 if some data is unavailable
     Status(Status),
-    /// Make a waiting node (`serve --cluster`) join the cluster of --addr
+    /// Add a waiting node (`serve --cluster`) to the cluster at --addr
     Add(Add),
-    /// Move all replicas away from a node; it stays a member
+    /// Move all replicas off a node without removing it from the cluster
     Drain(Drain),
-    /// Cancel `drain` or `remove`: the node takes replicas again
+    /// Cancel `drain` or `remove`, so that the node accepts replicas again
     Undrain(Chosen),
     /// Drain a node, then remove it from the cluster
     Remove(Remove),
-    /// Continue from the surviving nodes after a majority was lost permanently; shows what may be
-    /// lost, and changes nothing without --confirm
+    /// Recover from the surviving nodes after a permanent loss of quorum; shows what may be lost,
+    /// and changes nothing without --confirm
     Recover(Recover),
     /// Confirm that a stopped node has moved to another peer address, and is not a copy
     SetAddress(SetAddress),
@@ -42,34 +43,34 @@ pub enum ClusterCommand {
     /// rewrites the directories in place
     #[command(after_help = examples::CLUSTER_FORK)]
     Fork(Fork),
-    /// Spread the leaders over the nodes again, and cancel transfers
+    /// Redistribute shard leaders across the nodes, and cancel manual transfers
     Rebalance,
-    /// Make a node the leader
+    /// Transfer leadership to a node
     #[command(allow_missing_positional = true)]
     Transfer(Transfer),
     /// Set the number of copies of the data
     ReplicationFactor(Factor),
-    /// Make a replicated server a sharded cluster, for good
+    /// Permanently convert a replicated server into a sharded cluster
     EnableSharding,
-    /// End an upgrade once all nodes run the new release: its features are used, and no node can go
-    /// back
+    /// Finalize an upgrade once all nodes run the new release; this enables its features and rules
+    /// out a downgrade
     Finalize,
 }
 
 #[derive(Debug, Args)]
 pub struct Start {
-    /// Number of nodes; nodes of an earlier start are started, too
+    /// Number of nodes; nodes created by an earlier run are also started
     #[arg(long, default_value = "3", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(Start::MAX_NODES)))]
     pub nodes: u16,
-    /// Number of shards of a new cluster [default: two for three nodes, and more if a node would
-    /// have none]
+    /// Number of shards in a new cluster [default: two for three nodes, or more if needed to give
+    /// every node a shard]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
     /// Run a replicated server, which clients see as one Redis, instead of a sharded cluster
     #[arg(long, conflicts_with = "shards")]
     pub replicated: bool,
-    /// Client port of the first node; the other nodes use the ports after it. The port for other
-    /// nodes is 10,000 higher, and that of the admin endpoint (/status, /metrics) 20,000 higher
+    /// Client port of the first node; the other nodes use consecutive ports. Each node's peer port
+    /// is 10,000 higher, and its admin port (/status, /metrics) 20,000 higher
     #[arg(long, default_value = "7001", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=45_000))]
     pub port: u16,
 }
@@ -106,9 +107,9 @@ pub struct Add {
 
 #[derive(Debug, Args)]
 pub struct Chosen {
-    /// The node: its id, the beginning of its name, or its client address
+    /// Node id, name prefix or client address
     pub node: String,
-    /// Wait until it is finished, and show what is left
+    /// Wait for the operation to finish, and show the remaining work
     #[arg(long)]
     pub until_done: bool,
 }
@@ -117,7 +118,7 @@ pub struct Chosen {
 pub struct Drain {
     #[command(flatten)]
     pub chosen: Chosen,
-    /// Proceed even if the remaining nodes are too few for the present number of copies
+    /// Proceed even if too few nodes would remain for the current number of replicas
     #[arg(long)]
     pub force: bool,
 }
@@ -126,45 +127,45 @@ pub struct Drain {
 pub struct Remove {
     #[command(flatten)]
     pub chosen: Chosen,
-    /// Proceed even if the remaining nodes are too few for the present number of copies
+    /// Proceed even if too few nodes would remain for the current number of replicas
     #[arg(long, conflicts_with = "lost")]
     pub force: bool,
-    /// The node will not come back: rebuild its replicas from the others
+    /// Treat the node as permanently lost, and rebuild its replicas from the other nodes
     #[arg(long)]
     pub lost: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Recover {
-    /// Execute the plan that was shown with this code
+    /// Execute the recovery plan that was shown with this confirmation code
     #[arg(long, value_name = "CODE")]
     pub confirm: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct SetAddress {
-    /// The id of the node, as `cluster status` shows it
+    /// Node id, as shown by `cluster status`
     pub node: u64,
-    /// Its new address for other nodes, as in its --peer-addr
+    /// The node's new peer address, matching its --peer-addr
     #[arg(value_name = "IP:PORT")]
     pub peer: SocketAddr,
 }
 
 #[derive(Debug, Args)]
 pub struct Fork {
-    /// The copies, all in one command; no server may be running on them. One copy is enough for a
-    /// replicated server
+    /// All the copied directories, none of which may be in use by a server. One copy is enough for
+    /// a replicated server
     #[arg(required = true, value_name = "DIRECTORY")]
     pub directories: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub struct Transfer {
-    /// Only in a sharded cluster: the number of a shard, or `all` for every shard of which the node
-    /// has a replica
+    /// In a sharded cluster, the shard number, or `all` for every shard that has a replica on the
+    /// node
     #[arg(default_value = "all")]
     pub shard: String,
-    /// The node: its id, the beginning of its name, or its client address
+    /// Node id, name prefix or client address
     pub node: String,
 }
 
@@ -179,7 +180,8 @@ impl Start {
     /// Maximum number of nodes on one machine.
     pub const MAX_NODES: u16 = 16;
 
-    /// The directory of node `number`; the first node has number 1.
+    /// Returns the data directory of node `number` under the parent directory `all`. Nodes are
+    /// numbered from 1.
     pub fn directory(&self, all: &std::path::Path, number: u16) -> PathBuf {
         all.join(format!("node-{number}"))
     }

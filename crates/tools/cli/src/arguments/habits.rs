@@ -1,5 +1,7 @@
-//! Errors and tips for command lines that follow the habits of `redis-cli`. A line that names a
-//! server in the wrong place must fail: otherwise another server gets the command, or none does.
+//! Detects mistakes that `redis-cli` users are likely to make, and reports them with a hint.
+//!
+//! A command line with a misplaced server address must be rejected. Otherwise the command would be
+//! sent to the wrong server, or not sent at all.
 
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -11,11 +13,12 @@ use clap::{Arg, ArgMatches, Command, CommandFactory, Error};
 
 use super::Arguments;
 
-/// The long options that choose the server, the database or the login.
+/// The long options that select the server, database or credentials, separated by spaces.
 const CONNECTION_OPTIONS: &str = "--addr --host --port --socket --db --user --password --pass \
                                   --password-file --tls --cacert --cert --key";
 
-/// Parses the words.
+/// Parses the arguments with clap, rejecting duplicate server addresses and adding hints for
+/// `redis-cli` users to any error.
 pub fn find_matches(command: &mut Command, words: &[OsString]) -> Result<ArgMatches, Error> {
     let mut error = match command.try_get_matches_from_mut(words) {
         Ok(_) if count_addresses(words)? > 1 => {
@@ -48,7 +51,9 @@ pub fn find_matches(command: &mut Command, words: &[OsString]) -> Result<ArgMatc
     Err(error)
 }
 
-/// Counts while parsing: of a global option before and after a subcommand, clap keeps only the last.
+/// Counts how many times a server address is given. Counting happens in the value parser, because
+/// clap keeps only the last value of a global option that appears both before and after a
+/// subcommand.
 fn count_addresses(words: &[OsString]) -> Result<usize, Error> {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = |option: Arg| {
@@ -63,7 +68,8 @@ fn count_addresses(words: &[OsString]) -> Result<usize, Error> {
     Ok(count.load(Ordering::Relaxed))
 }
 
-/// Whether more follows `-h` than a request for help has.
+/// Returns whether `-h` appears to name a host, because it is followed by something other than a
+/// help topic.
 fn means_host(command: &Command, words: &[OsString]) -> bool {
     let at = words.iter().position(|word| word.as_encoded_bytes().starts_with(b"-h"));
     let Some([option, rest @ ..]) = at.map(|at| &words[at..]) else { return false };
@@ -71,7 +77,7 @@ fn means_host(command: &Command, words: &[OsString]) -> bool {
     (option != "-h" || topic.is_none()) && !words.iter().any(|word| word == "--help")
 }
 
-/// A tip if `cli` accepts the word that was refused.
+/// Returns a hint if the rejected argument would have been valid for the `cli` subcommand.
 fn tip(command: &Command, words: &[OsString], error: &Error) -> Option<&'static str> {
     const COMMANDS: &str = "`aryavarth cli COMMAND …` sends a command of Redis to a server";
     const OPTIONS: &str =
@@ -82,7 +88,7 @@ fn tip(command: &Command, words: &[OsString], error: &Error) -> Option<&'static 
         ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg)?.to_string(),
         _ => return None,
     };
-    // Only these commands have a namesake in Redis.
+    // Only these subcommands can be mistaken for a Redis command of the same name.
     if !matches!(name, None | Some("cli" | "set" | "get" | "rm" | "list" | "count" | "stats")) {
         return None;
     }
@@ -96,7 +102,8 @@ fn tip(command: &Command, words: &[OsString], error: &Error) -> Option<&'static 
     command.find_subcommand("cli")?.get_arguments().any(is_named).then_some(OPTIONS)
 }
 
-/// Refuses an option of the connection in `sent`, the last `words`, which `cli` sends to a server.
+/// Rejects connection options that are placed after the Redis command, where `cli` would send them
+/// to the server as data. `sent` is the trailing part of `words` that forms the command.
 pub fn refuse_late_options(words: &[OsString], sent: &[OsString]) -> Result<(), String> {
     if words.iter().nth_back(sent.len()).is_some_and(|word| word == "--") {
         return Ok(());
@@ -105,7 +112,8 @@ pub fn refuse_late_options(words: &[OsString], sent: &[OsString]) -> Result<(), 
         let word = word.to_string_lossy();
         let name = word.split('=').next().unwrap_or_default();
         let next = sent.get(at + 1).and_then(|next| next.to_str()).unwrap_or_default();
-        // Short words are likely data, so they count only with a value that fits.
+        // `-p` and `-u` could easily be data, so treat them as options only if a plausible port or
+        // URL follows.
         let is_option = match name {
             "-p" => next.parse::<u16>().is_ok(),
             "-u" => next.contains("://"),

@@ -1,4 +1,5 @@
-//! Arguments of `aryavarth keyspaces`, and ranges of ordered keyspaces.
+//! Arguments of `aryavarth keyspaces`, and the options that select a key range in an ordered
+//! keyspace.
 
 use std::ffi::OsString;
 
@@ -9,24 +10,24 @@ use crate::failure::Result;
 
 #[derive(Debug, Args)]
 pub struct Keyspaces {
-    /// Without a command, lists the keyspaces
+    /// Action to perform; if omitted, the keyspaces are listed
     #[command(subcommand)]
     pub command: Option<KeyspacesCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspacesCommand {
-    /// Create a keyspace, unless it exists
+    /// Create a keyspace if it does not already exist
     Create {
-        /// Its name
+        /// Name of the keyspace to create
         name: String,
-        /// Keep the keys in order, for `list --from`; this can never be changed
+        /// Keep the keys sorted, which enables `list --from`; this cannot be changed later
         #[arg(long)]
         ordered: bool,
     },
     /// Remove a keyspace with all its keys
     Drop {
-        /// Its name
+        /// Name of the keyspace to remove
         name: String,
     },
 }
@@ -34,16 +35,16 @@ pub enum KeyspacesCommand {
 /// A range of keys.
 #[derive(Debug, Args)]
 pub struct Span {
-    /// Only this key and later ones; only in an ordered keyspace
+    /// Start at this key, inclusive (requires an ordered keyspace)
     #[arg(long, value_name = "KEY")]
     pub from: Option<OsString>,
-    /// Only keys before this one; only in an ordered keyspace
+    /// Stop before this key (requires an ordered keyspace)
     #[arg(long, value_name = "KEY")]
     pub to: Option<OsString>,
 }
 
 impl Span {
-    /// The bytes of both keys.
+    /// Returns the decoded `--from` and `--to` keys, in that order.
     pub fn bounds(&self, spelling: KeySpelling) -> Result<[Option<Vec<u8>>; 2]> {
         let key = |text: &Option<OsString>| text.as_ref().map(|text| spelling.bytes(text));
         Ok([key(&self.from).transpose()?, key(&self.to).transpose()?])

@@ -7,41 +7,47 @@ use clap::{Args, Subcommand};
 pub struct Migrate {
     #[command(subcommand)]
     pub command: Option<MigrateCommand>,
-    /// The Redis or Valkey, one of its Sentinels, or a node of its cluster: redis://[USER:PASSWORD@]HOST:PORT, or rediss:// with TLS
+    /// Redis or Valkey server to migrate from, or one of its Sentinels or cluster nodes:
+    /// redis://[USER:PASSWORD@]HOST:PORT, or rediss:// for TLS
     #[arg(required = true, value_name = "URL")]
     pub source: Option<String>,
-    /// The server that takes over, or one of its nodes; the same as --addr [default: 127.0.0.1:6379]
+    /// Server to migrate to, or any of its nodes; equivalent to --addr [default: 127.0.0.1:6379]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub to: Option<String>,
-    /// Only check what can be taken over; change nothing
+    /// Check what can be migrated, without changing anything
     #[arg(long)]
     pub check: bool,
-    /// Erase the keys that the new server has
+    /// Erase any existing keys on the new server
     #[arg(long)]
     pub replace: bool,
-    /// Go on without what cannot be taken over: keys of other types, data of modules, indexes with unsupported options, and users
+    /// Proceed without the data that cannot be migrated: keys of unsupported types, module data,
+    /// indexes with unsupported options, and users
     #[arg(long)]
     pub allow_loss: bool,
-    /// Go on although the data exceeds the maxmemory of the new server, which then evicts keys or refuses writes
+    /// Proceed even if the data exceeds the new server's maxmemory, which causes it to evict keys
+    /// or reject writes
     #[arg(long, global = true)]
     pub allow_over_maxmemory: bool,
-    /// The name of the master, if the Sentinel knows several
+    /// Name of the master, if the Sentinel monitors more than one
     #[arg(long, value_name = "NAME")]
     pub master_name: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum MigrateCommand {
-    /// Stop writes to the old server, wait for the last ones, and let clients write to the new one
+    /// Stop writes on the old server, wait for replication to catch up, and make the new server
+    /// writable
     Finish(Finish),
 }
 
 #[derive(Debug, Args)]
 pub struct Finish {
-    /// The old server, if it needs a user or TLS [default: the address that the new server follows]
+    /// URL of the old server, needed if it requires a user or TLS [default: the address that the
+    /// new server replicates from]
     #[arg(value_name = "URL")]
     pub source: Option<String>,
-    /// Change no setting of the old server: its clients have stopped writing
+    /// Leave the old server's configuration unchanged, because its clients have already stopped
+    /// writing
     #[arg(long)]
     pub writers_stopped: bool,
 }

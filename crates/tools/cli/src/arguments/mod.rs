@@ -1,4 +1,4 @@
-//! The command line. The doc comments of arguments are the texts of `--help`.
+//! Defines the command-line arguments. Their doc comments become the `--help` text.
 
 mod changes;
 mod cluster;
@@ -39,7 +39,7 @@ pub use migrate::{Finish, Migrate, MigrateCommand};
 pub use repl::{Cli, Repeat};
 pub use server::Server;
 
-/// The help heading of the options of all commands.
+/// The `--help` heading under which the global options are listed.
 const GLOBAL: &str = "Options of all commands";
 
 /// Read and write a durable key-value store
@@ -58,19 +58,19 @@ pub struct Arguments {
     )]
     pub dir: PathBuf,
 
-    /// Whether neither an option nor a variable has named `dir`.
+    /// Whether `dir` has its default value, because neither `--dir` nor `ARYAVARTH_DIR` was given.
     #[arg(skip)]
     pub is_dir_default: bool,
 
-    /// Keyspace of the store in --dir; `aryavarth keyspaces` lists them [default: default]
+    /// Keyspace to use within --dir; list them with `aryavarth keyspaces` [default: default]
     #[arg(long, global = true, help_heading = GLOBAL, value_name = "NAME")]
     pub keyspace: Option<String>,
 
     #[command(flatten)]
     pub server: Server,
 
-    /// What an acknowledged write survives: always (power cut), interval:TIME (process death; a
-    /// power cut loses at most TIME), os (process death)
+    /// When writes are synced to disk: always (survives a power failure), interval:TIME (survives a
+    /// process crash; a power failure loses at most TIME), os (survives a process crash)
     #[arg(
         long,
         global = true,
@@ -101,7 +101,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the command line. `--help` and `--version` are errors, too.
+    /// Parses and validates the command line. As usual with clap, `--help` and `--version` are also
+    /// returned as errors.
     pub fn read(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
         let matches = habits::find_matches(&mut command, words)?;
@@ -109,13 +110,13 @@ impl Arguments {
         arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         match (is_typed("dir"), is_typed("addr")) {
-            // `serve` listens at this address.
+            // `serve` accepts both `--dir` and `--addr`, because it uses the address to listen on.
             (true, true) if matches!(arguments.command, Command::Serve(_)) => {}
             (true, true) => {
                 let message = "--dir and --addr exclude each other";
                 return Err(command.error(ErrorKind::ArgumentConflict, message));
             }
-            // `cli` does not use a directory.
+            // `cli` ignores `--dir`, so an address from the environment still applies.
             (true, false) if matches!(arguments.command, Command::Cli(_)) => {}
             (true, false) if matches!(arguments.command, Command::Migrate(_)) => {
                 let message =
@@ -145,7 +146,7 @@ impl Arguments {
                            --aclfile and --tls-port (`aryavarth serve --help`)";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
-        // An empty variable counts as not set.
+        // An empty environment variable is treated as unset.
         let has_address = arguments.server.addr.as_ref().is_some_and(|addr| !addr.is_empty());
         let has_server = arguments.command.may_have_server() && has_address;
         if is_typed("durability") && has_server {
@@ -176,7 +177,7 @@ pub enum Command {
     /// Remove keys
     #[command(visible_aliases = ["remove", "del"], aliases = ["DEL", "delete", "unlink"], after_help = examples::RM)]
     Rm(Rm),
-    /// Print all keys; only those of an ordered keyspace have an order
+    /// Print all keys (sorted only if the keyspace is ordered)
     #[command(aliases = ["ls", "scan"], after_help = examples::LIST)]
     List(List),
     /// Print the number of keys
@@ -185,13 +186,13 @@ pub enum Command {
     /// List, create or drop keyspaces: separate sets of keys in one store
     #[command(after_help = examples::KEYSPACES)]
     Keyspaces(Keyspaces),
-    /// Print sizes and counters
+    /// Print storage sizes and other statistics
     #[command(alias = "info", after_help = examples::STATS)]
     Stats,
-    /// Check all data of the store for corruption; changes nothing
+    /// Check the whole store for corruption without modifying it
     #[command(after_help = examples::VERIFY)]
     Verify,
-    /// Reclaim the space of old values and removed keys
+    /// Reclaim the disk space used by overwritten values and deleted keys
     #[command(after_help = examples::COMPACT)]
     Compact(Compact),
     /// Back up a directory, a server or a cluster
@@ -203,7 +204,7 @@ pub enum Command {
     /// List and verify backups
     #[command(after_help = examples::BACKUPS)]
     Backups(Backups),
-    /// Load the records of a file, or of a Redis server
+    /// Import records from a file or a Redis server
     #[command(after_help = examples::IMPORT)]
     Import(Import),
     /// Write all records to a file, in the order in which they were stored
@@ -212,10 +213,10 @@ pub enum Command {
     /// Take over from a running Redis without downtime
     #[command(after_help = examples::MIGRATE)]
     Migrate(Migrate),
-    /// Print the changes of a server's keys, and wait for more
+    /// Print a server's change stream and follow new changes
     #[command(after_help = examples::CHANGES)]
     Changes(Changes),
-    /// Open a prompt for a server, or send it commands
+    /// Open an interactive prompt, or send commands to a server
     #[command(after_help = examples::CLI)]
     Cli(Cli),
     /// Print the log, one JSON object per record
@@ -232,12 +233,12 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command uses `--addr`.
+    /// Returns whether the command connects to a server when `--addr` is given.
     pub fn may_have_server(&self) -> bool {
         !matches!(self, Command::Completions(_) | Command::Serve(_) | Command::Backups(_))
     }
 
-    /// Whether the command uses `--keyspace`.
+    /// Returns whether the command accepts `--keyspace`.
     pub fn has_keyspace(&self) -> bool {
         matches!(
             self,
@@ -252,7 +253,7 @@ impl Command {
         )
     }
 
-    /// The name of the command.
+    /// Returns the subcommand's name as typed on the command line.
     pub fn name(&self) -> &'static str {
         match self {
             Command::Set(_) => "set",
@@ -280,7 +281,7 @@ impl Command {
     }
 }
 
-/// Parses the budget of a compaction, in bytes per second.
+/// Parses the I/O rate limit for compaction, in bytes per second.
 fn parse_budget(text: &str) -> std::result::Result<u64, String> {
     const LEAST: u64 = 64 << 10;
     let bytes = parse_size(text)?;
@@ -289,13 +290,14 @@ fn parse_budget(text: &str) -> std::result::Result<u64, String> {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct KeySpelling {
-    /// Keys are given in base64, for binary keys
+    /// Interpret keys as base64, which allows binary keys
     #[arg(long)]
     key_base64: bool,
 }
 
 impl KeySpelling {
-    /// The bytes of a key given as `text`. Fails if it should be base64 and is not.
+    /// Converts a key argument to bytes. Fails if `--key-base64` is set and `text` is not valid
+    /// base64.
     pub fn bytes(self, text: &OsStr) -> Result<Vec<u8>> {
         let bytes = text.as_encoded_bytes();
         if !self.key_base64 {
@@ -309,19 +311,19 @@ impl KeySpelling {
 
 #[derive(Debug, Args)]
 pub struct Set {
-    /// The key
+    /// Key to write
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
-    /// The value; - reads it from standard input
+    /// Value to store, or - to read it from standard input
     #[arg(allow_negative_numbers = true, required_unless_present = "file")]
     pub value: Option<OsString>,
     /// Read the value from a file
     #[arg(long, value_name = "PATH", conflicts_with = "value")]
     pub file: Option<PathBuf>,
-    /// Remove the key after this time, such as 500ms, 10s, 5m, 1h, 2d
+    /// Expire the key after this duration, such as 500ms, 10s, 5m, 1h, 2d
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     pub ttl: Option<Duration>,
-    /// Write only a new key; exit code 1 if the key exists
+    /// Set the value only if the key does not exist; exit code 1 if it does
     #[arg(long, conflicts_with = "if_present")]
     pub if_absent: bool,
     /// Set the value only if the key exists; exit code 1 if it does not
@@ -333,13 +335,13 @@ pub struct Set {
 
 #[derive(Debug, Args)]
 pub struct Get {
-    /// The key
+    /// Key to read
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
-    /// Print exactly the bytes of the value, without a newline after it
+    /// Print the raw bytes of the value, without a trailing newline
     #[arg(long, conflicts_with_all = ["output", "json"])]
     pub raw: bool,
-    /// Write exactly the bytes of the value to a file
+    /// Write the raw bytes of the value to a file
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
     #[command(flatten)]
@@ -348,7 +350,7 @@ pub struct Get {
 
 #[derive(Debug, Args)]
 pub struct Rm {
-    /// The keys; if some do not exist, the others are removed all the same
+    /// Keys to remove; a missing key does not prevent removal of the others
     #[arg(required = true, allow_negative_numbers = true)]
     pub keys: Vec<OsString>,
     #[command(flatten)]
@@ -357,19 +359,19 @@ pub struct Rm {
 
 #[derive(Debug, Args)]
 pub struct List {
-    /// Only keys that begin with this prefix
+    /// List only keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
     #[command(flatten)]
     pub span: Span,
-    /// Begin with the last key; only in an ordered keyspace
+    /// List keys in descending order (requires an ordered keyspace)
     #[arg(long)]
     pub reverse: bool,
     /// Print at most this many keys
     #[arg(long, value_name = "N")]
     pub limit: Option<usize>,
-    /// Print key, tab and value, both escaped as in the format tsv. Lists, hashes and other
-    /// collections are printed as JSON
+    /// Print each key and its value, separated by a tab and escaped as in the tsv format. Lists,
+    /// hashes and other collections are printed as JSON
     #[arg(long)]
     pub values: bool,
     #[command(flatten)]
@@ -378,7 +380,7 @@ pub struct List {
 
 #[derive(Debug, Args)]
 pub struct Count {
-    /// Only keys that begin with this prefix
+    /// Count only keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
     #[command(flatten)]
@@ -400,77 +402,79 @@ pub struct Backup {
     /// A new or empty directory, or an unused prefix in object storage: s3://BUCKET/PREFIX
     #[arg(value_name = "TARGET")]
     pub to: PathBuf,
-    /// Copy the files of --dir instead; on the same file system, this takes no time and no space
+    /// Back up --dir by hard-linking its files; on the same file system, this is instant and uses
+    /// no extra space
     #[arg(long)]
     pub hard_links: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// The target of `backup` or of BGSAVE TO, or the URL of a server's `backup-to`
+    /// Backup to restore: a location written by `backup` or BGSAVE TO, or a server's `backup-to`
+    /// URL
     #[arg(value_name = "SOURCE")]
     pub backup: PathBuf,
-    /// With --addr: replace the keys and functions that the server has
+    /// With --addr, replace the server's existing keys and functions
     #[arg(long)]
     pub replace: bool,
-    /// From `backup-to`: restore this moment instead of the newest one. A time in UTC, such as
-    /// 2026-12-21T10:15:00Z, or a position of `changes`
+    /// Restore a continuous backup (`backup-to`) to this point instead of its latest state: a UTC
+    /// time such as 2026-12-21T10:15:00Z, or a position printed by `changes`
     #[arg(long, value_name = "TIME|POSITION")]
     pub until: Option<String>,
-    /// The store whose backups are restored, if there are several; `backups` lists them
+    /// Which store's backups to restore if the source holds several; list the ids with `backups`
     #[arg(long, value_name = "ID")]
     pub history: Option<String>,
     /// Restore only the keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with = "replace")]
     pub prefix: Option<OsString>,
-    /// Leave out keys that cannot be restored, with a warning for each; without it, the first such
-    /// key fails the restore
+    /// Skip keys that cannot be restored and warn about each, instead of failing at the first one
     #[arg(long)]
     pub skip_unreadable: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Backups {
-    /// The target of `backup`, or the URL of a server's `backup-to`
+    /// A location written by `backup`, or a server's `backup-to` URL
     pub source: PathBuf,
-    /// Read no object, and so check no checksum
+    /// List the backups without reading them or verifying their checksums
     #[arg(long)]
     pub list_only: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Import {
-    /// The file, which may be an RDB file of Redis or Valkey (dump.rdb); - for standard input
+    /// File to import, which may be a Redis or Valkey RDB file (dump.rdb); - for standard input
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub file: Option<Place>,
-    /// Copy the keys of a Redis server with their times of expiry: PORT, HOST:PORT,
+    /// Copy keys and their expiry times from a Redis server: PORT, HOST:PORT,
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// (with TLS). Without DATABASE,
-    /// copies all databases into those with the same numbers
+    /// all databases are copied and keep their numbers
     #[arg(long, value_name = "URL", conflicts_with_all = ["format", "acknowledge"])]
     pub from: Option<String>,
-    /// From Redis: copy only keys that match this glob pattern
+    /// When importing from Redis, copy only keys that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,
-    /// From Redis or jsonl: copy only this database, into the one of --addr or --keyspace
+    /// When importing from Redis or jsonl, copy only this database, into the one selected by --addr
+    /// or --keyspace
     #[arg(long, value_name = "N")]
     pub db: Option<u64>,
-    /// From Redis: exit code 9 if some keys cannot be copied
+    /// When importing from Redis, exit with code 9 if any key cannot be copied
     #[arg(long)]
     pub strict: bool,
-    /// Leave out keys and lines that are invalid, too long, or refused by the server, with a warning
-    /// for each; without it, they fail the import
+    /// Skip keys and lines that are invalid, too long or rejected by the server and warn about
+    /// each, instead of failing the import
     #[arg(long, conflicts_with = "strict")]
     pub skip_unreadable: bool,
-    /// Replace search indexes and libraries of functions that have the same names; without it, those
-    /// of the target stay, with a warning if they differ
+    /// Overwrite search indexes and function libraries of the same name; by default the existing
+    /// ones are kept, with a warning if they differ
     #[arg(long)]
     pub replace_definitions: bool,
-    /// Format of the file [default: RDB files of Redis are recognised by their first bytes, and
-    /// others by their names: jsonl for .jsonl, .ndjson, .json and -; tsv for .tsv; lines for .txt]
+    /// File format [default: RDB files are detected by their header, and other formats by the file
+    /// name: jsonl for .jsonl, .ndjson, .json and -; tsv for .tsv; lines for .txt]
     #[arg(long)]
     pub format: Option<Format>,
-    /// Records in a batch; after a crash, a batch is stored as a whole or not at all. A batch also
-    /// ends at 4 MiB
+    /// Number of records per batch. Each batch is stored atomically, even in a crash, and ends
+    /// early once it reaches 4 MiB
     #[arg(long, value_name = "N", default_value = "1000")]
     pub batch: NonZeroUsize,
     /// Print the number of stored records after each batch
@@ -480,10 +484,10 @@ pub struct Import {
 
 #[derive(Debug, Args)]
 pub struct Export {
-    /// The file; - for standard output
+    /// File to write, or - for standard output
     pub file: Place,
-    /// Format of the file [default: from its name: jsonl for .jsonl, .ndjson, .json and -; tsv for
-    /// .tsv; lines for .txt; rdb for .rdb]
+    /// File format [default: inferred from the file name: jsonl for .jsonl, .ndjson, .json and -;
+    /// tsv for .tsv; lines for .txt; rdb for .rdb]
     #[arg(long)]
     pub format: Option<ExportFormat>,
     /// Skip corrupt records with a warning; exit code 3 if there are any. If the store is too
@@ -491,12 +495,11 @@ pub struct Export {
     /// key may reappear
     #[arg(long)]
     pub skip_damaged: bool,
-    /// Leave out keys whose values are invalid, with a warning for each; without it, the first such
-    /// key fails the export
+    /// Skip keys with invalid values and warn about each, instead of failing at the first one
     #[arg(long)]
     pub skip_unreadable: bool,
-    /// Write the file even if it lacks something, such as other databases in tsv; without it, the
-    /// command fails and counts what would be lost
+    /// Export even if the format cannot hold all the data, such as multiple databases in tsv; by
+    /// default the command fails and reports what would be lost
     #[arg(long)]
     pub allow_loss: bool,
 }
@@ -513,7 +516,7 @@ pub struct Log {
 
 #[derive(Debug, Args)]
 pub struct Completions {
-    /// The shell
+    /// Shell to generate completions for
     pub shell: clap_complete::Shell,
 }
 
@@ -526,7 +529,8 @@ mod tests {
         Arguments::command().debug_assert();
     }
 
-    /// The one would be taken for the other, which clap itself notices only when it is asked for.
+    /// A subcommand option with the same name as a global option would be confused with it, and
+    /// clap only detects the clash when the option is accessed.
     #[test]
     fn no_command_names_an_option_like_one_that_all_have() {
         fn check(command: &clap::Command, all: &[&clap::Arg]) {

@@ -14,10 +14,10 @@ use crate::units::parse_span;
 pub struct Cli {
     #[command(flatten)]
     pub target: Target,
-    /// Print replies unformatted, also to a terminal
+    /// Print raw replies even when the output is a terminal
     #[arg(long, conflicts_with_all = ["formatted", "json"])]
     pub raw: bool,
-    /// Print formatted replies, also to a file
+    /// Print formatted replies even when the output is not a terminal
     #[arg(long, alias = "no-raw", conflicts_with = "json")]
     pub formatted: bool,
     /// Print replies as CSV
@@ -40,21 +40,22 @@ pub struct Cli {
         requires = "command"
     )]
     pub repeat: Repeat,
-    /// Wait this long before each repetition; a number alone means seconds
+    /// Wait this long between repetitions; a number without a unit is in seconds
     #[arg(short, long, value_name = "TIME", value_parser = parse_interval, requires = "work")]
     pub interval: Option<Duration>,
     /// Take the last argument of the command from standard input
     #[arg(short = 'x', long, requires = "command")]
     pub stdin_argument: bool,
-    /// The command and its arguments, after all options [default: a prompt, or the lines of
-    /// standard input]
+    /// Command and arguments to send, given after all options [default: open a prompt, or read
+    /// commands from standard input]
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
     #[command(flatten)]
     pub tool: Tool,
 }
 
-/// `--help` without `-h`, and the options of `redis-cli` that ask for the defaults of `cli`.
+/// Defines `--help` without the short form `-h`, and the `redis-cli` flags `-c` and `-2`, which are
+/// accepted but only request the default behavior.
 fn other_options() -> [Arg; 3] {
     let default = |id, short: char| Arg::new(id).short(short).action(ArgAction::SetTrue).hide(true);
     [
@@ -73,7 +74,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
     Times(u64),
-    /// Until the process is interrupted.
+    /// Repeat the command until the process is interrupted.
     Forever,
 }
 

@@ -8,15 +8,16 @@ use clap::Args;
 
 use crate::units::parse_span;
 
-/// The help heading of these options.
+/// The `--help` heading under which the connection options are listed.
 const SERVER: &str = "Options to work with a server";
 
 #[derive(Clone, Debug, Args)]
 pub struct Server {
-    /// Use the server at this address instead of a directory. Also a PORT of this machine, the
-    /// /PATH of a socket, redis://[USER:PASSWORD@]HOST, and rediss:// with TLS. Of several nodes,
-    /// HOST:PORT,HOST:PORT,…, the first that answers is used. `serve` listens on the address of
-    /// this option, but ignores the variable: it reads ARYAVARTH_BIND and ARYAVARTH_PORT
+    /// Use the server at this address instead of a directory. Also accepts a local PORT, a socket
+    /// /PATH, redis://[USER:PASSWORD@]HOST, and rediss:// for TLS. Given a list of nodes,
+    /// HOST:PORT,HOST:PORT,…, the first to respond is used. `serve` listens on this option's
+    /// address, but ignores its environment variable and reads ARYAVARTH_BIND and ARYAVARTH_PORT
+    /// instead
     #[arg(
         long,
         visible_short_aliases = ['p', 'u'],
@@ -28,12 +29,12 @@ pub struct Server {
     )]
     pub addr: Option<String>,
 
-    /// User name for the login
+    /// User name to authenticate as
     #[arg(long, global = true, help_heading = SERVER, env = "ARYAVARTH_USER", value_name = "NAME")]
     pub user: Option<String>,
 
-    /// File whose first line is the password for the login [default: the variable
-    /// ARYAVARTH_PASSWORD]
+    /// Read the password from the first line of this file [default: the ARYAVARTH_PASSWORD
+    /// environment variable]
     #[arg(
         long,
         global = true,
@@ -43,16 +44,15 @@ pub struct Server {
     )]
     pub password_file: Option<PathBuf>,
 
-    /// Password for the login; other users of this machine can see it in the list of processes
+    /// Password to authenticate with; other users of this machine can see it in the process list
     #[arg(long, global = true, help_heading = SERVER, alias = "pass")]
     pub password: Option<OsString>,
 
-    /// Encrypt the connection
+    /// Connect using TLS
     #[arg(long, global = true, help_heading = SERVER)]
     pub tls: bool,
 
-    /// File of the certificate authorities that may sign the server's certificate [default: those
-    /// of the operating system]
+    /// CA certificates used to verify the server [default: the system trust store]
     #[arg(long, global = true, help_heading = SERVER, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
 
@@ -71,7 +71,7 @@ pub struct Server {
     )]
     pub tls_key: Option<PathBuf>,
 
-    /// Timeout for each answer of the server, and for a failover
+    /// How long to wait for each reply from the server, and for a failover to complete
     #[arg(
         long,
         global = true,
@@ -83,7 +83,7 @@ pub struct Server {
     pub wait: Duration,
 }
 
-/// Parses a timeout. Zero is invalid.
+/// Parses a timeout, which must be greater than zero.
 fn parse_timeout(text: &str) -> std::result::Result<Duration, String> {
     let timeout = parse_span(text)?;
     if timeout.is_zero() { Err("at least 1ms".to_owned()) } else { Ok(timeout) }

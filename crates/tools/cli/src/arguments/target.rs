@@ -1,5 +1,5 @@
-//! The options with which `cli` names its server in the way of `redis-cli`. `-p` and `-u` are short
-//! for `--addr`, in all commands.
+//! The `redis-cli`-style connection options of the `cli` subcommand. `-p` and `-u` are not defined
+//! here, because they are aliases of `--addr` in every command.
 
 use std::ffi::OsString;
 use std::net::Ipv6Addr;
@@ -11,7 +11,7 @@ use super::Server;
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// Host of the server; -p names its port
+    /// Server host name; use -p for the port
     #[arg(short, long, value_name = "HOST")]
     host: Option<String>,
     #[arg(long, hide = true)]
@@ -19,10 +19,10 @@ pub struct Target {
     /// Unix socket of the server
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["host", "port"])]
     socket: Option<PathBuf>,
-    /// Select this database first
+    /// Database number to select after connecting
     #[arg(short = 'n', long = "db", value_name = "N")]
     pub database: Option<u64>,
-    /// The same as --password
+    /// Alias for --password
     #[arg(short, value_name = "PASSWORD", conflicts_with_all = ["password", "password_file"])]
     auth: Option<OsString>,
     /// Do not warn about a password on the command line
@@ -31,8 +31,9 @@ pub struct Target {
 }
 
 impl Target {
-    /// `typed` is the `--addr` of the command line. An address from the environment is replaced as
-    /// a whole, so that its login goes to no other server.
+    /// Merges these options into `server`. `typed` is the value of `--addr` if it was given on the
+    /// command line. An address from the environment is replaced entirely, so that its credentials
+    /// are never sent to a different server.
     pub fn apply(&self, server: &mut Server, typed: Option<&str>) -> Result<(), String> {
         server.addr = self.address(typed)?.or(server.addr.take());
         server.password = self.auth.clone().or(server.password.take());

@@ -1,10 +1,11 @@
-//! The tools of `redis-cli` as options of `cli`. They are only collected here: `redis_cli` reads them.
+//! Exposes the special modes of `redis-cli`, such as `--scan` and `--bigkeys`, as options of `cli`.
+//! This module only collects them; `redis_cli` interprets them.
 
 use std::ffi::OsString;
 
 use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
 
-/// The name of an option, that of its value, and its help.
+/// An option's name, the placeholder for its value (if it takes one), and its help text.
 type Row = (&'static str, Option<&'static str>, &'static str);
 
 const TOOLS: [Row; 10] = [
@@ -26,7 +27,8 @@ const DETAILS: [Row; 3] = [
     ("pipe-timeout", Some("SECONDS"), "How long --pipe waits for the last reply"),
 ];
 
-/// Arguments for `redis-cli`. Empty if no tool is chosen.
+/// The arguments to pass to the `redis-cli` emulation. Empty if no tool such as `--scan` was
+/// selected.
 #[derive(Debug)]
 pub struct Tool(pub Vec<OsString>);
 

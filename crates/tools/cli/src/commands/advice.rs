@@ -1,4 +1,4 @@
-//! Hints and warnings that several commands share. They name the store in use.
+//! Hints and warnings shared by several subcommands, tailored to the store that the user selected.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
@@ -13,11 +13,12 @@ use crate::failure::{Failure, Style, warn};
 use crate::logical_backup;
 use crate::remote::Endpoint;
 
-/// A port of this machine accepts or refuses a connection at once, unless a firewall drops it.
+/// Timeout when probing for a local server. It can be short, because a loopback connection succeeds
+/// or fails immediately unless a firewall drops it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl Context {
-    /// The beginning of a command line for the store in use.
+    /// Starts a suggested command line that addresses the same store as the current command.
     pub fn command_line(&self) -> CommandLine {
         match &self.location {
             Location::Directory(directory) => CommandLine::in_directory(directory),
@@ -25,10 +26,10 @@ impl Context {
         }
     }
 
-    /// Adds a hint to the failure of the command, unless it has one.
+    /// Attaches a troubleshooting hint to `failure`, unless it already has one.
     pub fn advise(&self, failure: Failure) -> Failure {
         let directory = match (&self.location, self.command) {
-            // The backup is missing, not the store in use.
+            // For `restore`, a "no store" error refers to the backup rather than the destination.
             (_, "restore") => {
                 let advice = "use a directory made by `backup`";
                 return failure.hinted_if_bare(Exit::NoStore, advice);
@@ -54,8 +55,8 @@ impl Context {
         failure.hinted_if_bare(Exit::Locked, advice)
     }
 
-    /// Names the store in use if a server listens at the default address, as a user who has named
-    /// no store may mean that server.
+    /// Warns that a directory is being used although a server is listening at the default address.
+    /// A user who specified neither may have meant the server.
     pub fn warn_of_local_server(&self, style: Style) {
         let Location::Directory(directory) = &self.location else { return };
         if self.needs_directory() {
@@ -67,17 +68,18 @@ impl Context {
         }
     }
 
-    /// Whether the command works only on the files of a store, if it has no address.
+    /// Returns whether the command, when given no address, can only be meant for a store's files.
     fn needs_directory(&self) -> bool {
         matches!(self.command, "verify" | "compact" | "log" | "keyspaces" | "cluster")
     }
 
-    /// Whether the command writes to the store.
+    /// Returns whether the command may write to the store.
     pub fn may_write(&self) -> bool {
         matches!(self.command, "set" | "rm" | "import" | "keyspaces")
     }
 
-    /// The failure of a command that needs the files of a store, if the store is behind a server.
+    /// Builds the error for a command that needs direct access to the store's files but was given a
+    /// server address.
     pub fn needs_files(&self, endpoint: &Endpoint) -> Failure {
         let command = self.command;
         let address = &endpoint.address;
@@ -96,7 +98,8 @@ impl Context {
     }
 }
 
-/// The warning that `directory` is used instead of `server`. `None` if no server listens there.
+/// Returns a warning that `directory` is being used instead of `server`, or `None` if nothing is
+/// listening at that address.
 fn passed_over(server: SocketAddr, directory: &Path) -> Option<String> {
     TcpStream::connect_timeout(&server, PROBE_TIMEOUT).ok()?;
     let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());

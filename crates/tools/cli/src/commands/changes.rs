@@ -1,10 +1,12 @@
-//! `changes`: prints the change stream of a server, and waits for more.
+//! `changes`: prints a server's change stream and follows new changes.
 //!
-//! Each shard of a cluster has its own stream, so a position there names all shards: `1:17…-3,33:17…-1`.
+//! Each shard of a cluster has its own stream, so a cluster-wide position lists one position per
+//! shard: `1:17…-3,33:17…-1`.
 //!
 //! # Invariant
-//! - A shard is split off one with a lower number. The shards are listed, and then read to their ends in
-//!   ascending order. So the changes of a key stay in order across a split.
+//! - Changes to a key are printed in order, even across a shard split. This holds because a new
+//!   shard always has a higher number than its parent, and the shards are first listed and then
+//!   read to the end in ascending order.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -23,29 +25,30 @@ use crate::remote::{Effect, Endpoint, Link, unexpected};
 use crate::repl::words;
 use crate::spelling::{spell, to_base64};
 
-/// Pause after a round over all shards, and before a new connection.
+/// Delay after polling all shards, and before reconnecting.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Number of rounds after which the shards are listed again.
+/// Number of polling rounds between refreshes of the shard list.
 const ROUNDS_PER_LIST: u64 = 40;
-/// How long a server with one stream waits for a change, in milliseconds. Less than the default of `--wait`.
+/// How long a `CHANGES` request blocks on an unsharded server, in milliseconds. This is shorter
+/// than the default `--wait` timeout.
 const BLOCK: u64 = 500;
-/// The position at which the stream of a shard begins after a split.
+/// The position at which the change stream begins for a shard that was created by a split.
 const BEGINNING: &str = "0-1";
 
 struct Consumer<'c> {
     arguments: &'c Changes,
     endpoint: &'c Endpoint,
     is_sharded: bool,
-    /// Where to continue, by shard.
+    /// The position after which to resume reading each shard's stream.
     positions: BTreeMap<u16, String>,
-    /// The connections to the leaders, by shard.
+    /// The connection to each shard's leader.
     links: BTreeMap<u16, Link>,
     /// Number of changes that `--limit` still allows.
     left: u64,
     rounds: u64,
 }
 
-/// A line of the output.
+/// One change, as printed in the JSON output.
 #[derive(Serialize)]
 struct Line<'l> {
     position: &'l str,
@@ -59,7 +62,7 @@ struct Line<'l> {
     key_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<Vec<&'l str>>,
-    /// Replaces `command` if one of its words is not UTF-8.
+    /// Base64-encoded arguments, printed instead of `command` if any argument is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     command_base64: Option<Vec<String>>,
 }
@@ -67,7 +70,8 @@ struct Line<'l> {
 pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Result<()> {
     let Location::Server(endpoint) = context.location() else { return Ok(()) };
     let mut link = endpoint.connect()?;
-    // If the user may not send `INFO`, the server counts as unsharded. A sharded one then refuses `CHANGES`.
+    // If the user is not permitted to run `INFO`, assume that the server is unsharded. If that is
+    // wrong, the server will reject `CHANGES`.
     let info = link.info("cluster").ok();
     let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
     let positions = BTreeMap::new();
@@ -98,7 +102,7 @@ pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Resul
 }
 
 impl Consumer<'_> {
-    /// Finds the position of each shard.
+    /// Resolves `--from` into a starting position for each shard.
     fn begin(&mut self, link: &mut Link) -> Result<()> {
         let from = self.arguments.from.as_str();
         if self.is_sharded && from.contains(':') {
@@ -116,7 +120,8 @@ impl Consumer<'_> {
                 "now" | "$" => {
                     text(&self.ask(shard, cmd("CHANGES").arg("$"))?, "position").to_owned()
                 }
-                // The position of a replicated server that has become this cluster.
+                // A single exact position dates from before sharding was enabled, so it applies
+                // only to shard 1. Newer shards are read from the beginning.
                 exact if exact.contains('-') && !exact.ends_with("-0") && shard > 1 => {
                     BEGINNING.to_owned()
                 }
@@ -135,7 +140,7 @@ impl Consumer<'_> {
         Ok(shards.filter(|it| it.slots.is_some()).map(|it| it.shard).collect())
     }
 
-    /// Prints the changes of all shards up to their ends.
+    /// Prints all currently available changes, one shard after another.
     fn round(&mut self, output: &mut Output) -> Result<()> {
         if self.is_sharded && self.rounds.is_multiple_of(ROUNDS_PER_LIST) {
             for shard in self.shards(&mut self.endpoint.connect()?)? {
@@ -149,7 +154,7 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// Returns whether more changes follow.
+    /// Fetches and prints one page of a shard's changes. Returns whether more are available.
     fn print_page(&mut self, shard: u16, output: &mut Output) -> Result<bool> {
         let mut request = cmd("CHANGES").arg(&self.positions[&shard]);
         if let Some(prefix) = &self.arguments.prefix {
@@ -223,7 +228,7 @@ impl Consumer<'_> {
     }
 }
 
-/// The text of a field of a reply. Empty if it is missing.
+/// Returns the text of the field `name` in a reply, or an empty string if it is missing.
 fn text<'v>(reply: &'v Value, name: &str) -> &'v str {
     reply.field(name).text().unwrap_or_default()
 }

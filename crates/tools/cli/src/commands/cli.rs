@@ -1,4 +1,5 @@
-//! `cli`: a prompt for a server, or commands from arguments or standard input.
+//! `cli`: sends commands to a server from an interactive prompt, the command line or standard
+//! input.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -11,18 +12,18 @@ use crate::output::{Output, Style};
 use crate::remote::{Dialect, Endpoint, Protocol};
 use crate::repl::{Batch, Form, OnError, OnMoved, Printer, Session, prompt};
 
-/// Runs the command. Without a prompt, it fails with
-/// [`Exit::NotFound`](crate::exit::Exit::NotFound) if a reply was an error.
+/// Runs `cli`. In non-interactive mode, fails with [`Exit::NotFound`](crate::exit::Exit::NotFound)
+/// if any reply was an error.
 pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()> {
     match context.location() {
         Location::Server(endpoint) => at_server(arguments, endpoint, output),
-        // The default address is that of a local server.
+        // Not reached in practice, because `cli` defaults to the address of a local server.
         Location::Directory(_) => context.directory().map(drop),
     }
 }
 
-/// Runs the prompt, one command, or the commands of standard input. Without a prompt, the exit code
-/// is 1 if a reply was an error.
+/// Runs the interactive prompt, a single command, or commands read from standard input. In the
+/// non-interactive modes, the exit code is 1 if any reply was an error.
 fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
     let form = form(arguments, output.style());
     let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };

@@ -1,8 +1,8 @@
-//! `compact`: removes garbage from the log, at the full speed of the disk.
+//! `compact`: removes garbage from the log at full disk speed.
 //!
-//! No other process uses the store meanwhile. So the I/O limit for compaction in the background is
-//! off, unless `--budget` sets one. A checkpoint follows, as most entries of the old one point to
-//! removed segments.
+//! The command has exclusive access to the store, so the I/O limit that applies to background
+//! compaction is disabled unless `--budget` sets one. A new checkpoint is written afterwards,
+//! because most entries in the old one point to deleted segments.
 
 use aryavarth::{Create, KvStore};
 use indicatif::HumanBytes;
@@ -15,8 +15,8 @@ use crate::failure::{Failure, Result};
 use crate::output::{Output, counted};
 use crate::progress::{Progress, Unit};
 
-/// Runs the command. Fails with [`Exit::Corrupt`] if corrupt segments were skipped, after all others
-/// were compacted.
+/// Runs `compact`. If any segments are corrupt, compacts the rest and then fails with
+/// [`Exit::Corrupt`].
 pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Result<()> {
     let budget = arguments.budget.unwrap_or(u64::MAX);
     let options = context.reading().create(Create::Never).compaction_budget(budget);

@@ -12,8 +12,8 @@ pub fn run(arguments: &Completions, output: &mut Output) -> Result<()> {
     let mut command = Arguments::command();
     clap_complete::generate(arguments.shell, &mut command, "aryavarth", &mut script);
     if arguments.shell == Shell::Zsh {
-        // In this script, a colon ends the name of a value, and the text after it is run as a
-        // command.
+        // Escape colons in value names, because zsh treats a colon as the end of the name and runs
+        // the following text as a command.
         let text = String::from_utf8_lossy(&script)
             .replace(":HOST:PORT:", ":HOST\\:PORT:")
             .replace("|interval:TIME|", "|interval\\:TIME|");

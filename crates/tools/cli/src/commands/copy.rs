@@ -1,5 +1,10 @@
-//! `import --from`: copies the keys of a running Redis server with their times of expiry. Databases
-//! keep their numbers, unless a single one is copied.
+//! `import --from`: copies the keys of a running Redis server, including their expiry times.
+//! Databases keep their numbers unless only one is copied.
+//!
+//! `SCAN` does not provide a snapshot, so the command starts tracking changes on the source before
+//! it reads anything. After the first full pass, it copies the changed keys again, and repeats
+//! until a round finds no changes. If clients keep writing, it eventually gives up and reports that
+//! the copy is incomplete.
 //!
 //! ```text
 //! source: SCAN ─▶ TYPE ─▶ GET or DUMP, PEXPIRETIME ─▶ batches ─▶ the store, here or on a server
@@ -7,9 +12,10 @@
 //! ```
 //!
 //! Invariants:
-//! - If the command succeeds, the target has every write that the source acknowledged before its
-//!   end, also removals.
-//! - Copying again is safe: it overwrites keys with the current values of the source.
+//! - If the command succeeds, the target contains every write, including deletions, that the source
+//!   acknowledged before the command finished.
+//! - Running the command again is safe, because it overwrites keys with the source's current
+//!   values.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -36,16 +42,20 @@ use crate::remote::{
 };
 use crate::store::{Flow, Record};
 
-/// How long to copy changed keys, after all keys were copied once.
+/// How long to keep catching up on changed keys after the initial copy before giving up.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of changed keys that are read together.
+/// Number of changed keys that are read from the source in one batch.
 const PAGE: usize = 1000;
-/// Number of pages after which the source is asked for its changes, so that it need not keep many.
+/// Number of `SCAN` pages between polls for change notifications, so that the source does not have
+/// to buffer many.
 const PAGES_BETWEEN: usize = 16;
 
-/// Runs the command. Fails with [`Exit::Unreachable`] if the connection to the source breaks; the
-/// keys copied before remain. Fails with [`Exit::OutcomeUnknown`] if the target lacks writes of the
-/// source. See [`Skipped::judge`] for what cannot be copied.
+/// Runs `import --from`. See [`Skipped::judge`] for how data that cannot be copied is reported.
+///
+/// # Errors
+/// Fails with [`Exit::Unreachable`] if the connection to the source breaks, in which case the keys
+/// copied so far remain. Fails with [`Exit::OutcomeUnknown`] if the target is missing some of the
+/// source's writes.
 pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output) -> Result<()> {
     let endpoint = source(url, arguments, context, output.style())?;
     let name = endpoint.address.to_string();
@@ -76,7 +86,8 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
     let rewritten = copy.rewritten;
     let (stored, outcome) = skipped.finish(filler, read, style);
     let copied = stored.saturating_sub(rewritten);
-    // Closing the store may have taken long.
+    // Check once more for new writes on the source, because closing the store may have taken a long
+    // time.
     outcome.and_then(|()| source.check_end(&name)).map_err(|failure| match copied {
         0 => failure,
         _ => {
@@ -95,7 +106,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
 }
 
 fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Result<Endpoint> {
-    // A single name, such as dump.rdb, is more likely a file than a host.
+    // Reject a bare name such as `dump.rdb`, which is more likely to be a file than a host.
     if !url.contains(':') && url.parse::<u16>().is_err() {
         let message = "--from takes PORT, HOST:PORT, or a URL such as redis://host:6379";
         return Err(Failure::new(Exit::Usage, message));
@@ -107,25 +118,28 @@ fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Res
     Endpoint::of_url(context.server(), address)
 }
 
-/// What is copied, and what has changed in it.
+/// The data selected for copying from the source server, and the changes observed in it.
 struct Source {
-    /// The databases to copy. Empty if the user has chosen the one that is selected.
+    /// The databases to copy. Empty if the user specified a single database, which the connection
+    /// has already selected.
     databases: BTreeSet<u64>,
     pattern: Option<Vec<u8>>,
     times: Times,
     changes: Changes,
-    /// The copied keys of a chosen database. Changes are reported without their database, so a
-    /// missing key may belong to another one.
+    /// The keys copied so far, tracked only when a single database was requested. Change
+    /// notifications do not name the database, so a key that appears deleted may belong to a
+    /// different one.
     copied: Option<Seen>,
-    /// The number of keys that had expired when the last changes were copied, if known.
+    /// The source's expired-keys counter at the start of the last catch-up round, if available.
     expired: Option<u64>,
-    /// The number of writes until then, if known, and if several databases are copied.
+    /// The source's write counter at the start of the last catch-up round, if available. It is only
+    /// recorded when several databases are copied.
     writes: Option<u64>,
 }
 
 impl Source {
     fn watch(link: &mut Link, arguments: &Import) -> Result<Source> {
-        // Before anything is read, so that no change is missed.
+        // Start tracking changes before reading any data, so that none is missed.
         let changes = Changes::watch(link)?;
         let chosen = link.endpoint().address.database;
         let databases = match chosen {
@@ -138,7 +152,7 @@ impl Source {
         Ok(Source { databases, pattern, times, changes, copied, expired: None, writes: None })
     }
 
-    /// The databases to select. `None` stands for the one that is selected.
+    /// Returns the databases to visit, where `None` stands for the connection's current database.
     fn selections(&self) -> Vec<Option<u64>> {
         match self.databases.is_empty() {
             true => vec![None],
@@ -146,7 +160,7 @@ impl Source {
         }
     }
 
-    /// The keys of a node that have changed since the last call.
+    /// Returns the matching keys that have changed on a source node since the previous call.
     fn take_changed(&mut self, node: usize) -> Vec<Vec<u8>> {
         let pattern = self.pattern.as_deref().map(Pattern::new);
         let mut keys = self.changes.nodes[node].take();
@@ -154,7 +168,7 @@ impl Source {
         keys
     }
 
-    /// Fails if clients have written since the last changes were copied.
+    /// Fails if clients have written to the source since the last catch-up round.
     fn check_end(&mut self, name: &str) -> Result<()> {
         self.changes.collect()?;
         self.changes.check_leaders()?;
@@ -180,11 +194,12 @@ impl Source {
             keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.forget(key)));
             gone += keys.len() as u64;
         }
-        // Without a write, a key of the same name has left another database.
+        // If no write has occurred, the notification must be about a key of the same name that
+        // disappeared from another database.
         if present > 0 && self.writes.is_some() && self.changes.writes()? == self.writes {
             gone += std::mem::take(&mut present);
         }
-        // Keys expire in the target by themselves.
+        // Discount keys that merely expired, because they will expire in the target as well.
         if gone > 0 {
             let expired = self.changes.expired()?.zip(self.expired);
             gone = gone.saturating_sub(expired.map_or(0, |(now, before)| now - before.min(now)));
@@ -193,7 +208,7 @@ impl Source {
     }
 }
 
-/// The databases with keys, and the first one.
+/// Returns the numbers of the source's non-empty databases, always including database 0.
 fn numbers(link: &mut Link) -> Result<BTreeSet<u64>> {
     let mut found = databases(link).map_err(|failure| {
         failure.hinted_if_bare(Exit::Refused, "name the database to copy with --db")
@@ -214,13 +229,14 @@ fn hinted(failure: Failure) -> Failure {
 
 struct Copy<'c, 'o> {
     source: &'c mut Source,
-    /// The database of the target that the user has selected.
+    /// The target database that the user selected.
     selected: u64,
-    /// The database of the target that is written now.
+    /// The target database currently being written.
     current: u64,
-    /// Number of changed keys that were copied.
+    /// Number of keys that were copied again because they changed during the import.
     changed: u64,
-    /// Number of writes for them. A key may exist in several databases.
+    /// Number of writes made to copy changed keys. One changed key can cause several writes,
+    /// because it may exist in several databases.
     rewritten: u64,
     filler: &'c mut Filler<'o>,
     skipped: &'c mut Skipped,
@@ -229,7 +245,7 @@ struct Copy<'c, 'o> {
 }
 
 impl Copy<'_, '_> {
-    /// Copies everything, and then changes until there are no more.
+    /// Copies all keys, and then keeps copying changed keys until a round finds none.
     fn run(&mut self, link: &mut Link) -> Result<()> {
         for database in self.source.selections() {
             self.copy_database(link, database)?;
@@ -238,7 +254,8 @@ impl Copy<'_, '_> {
         let begun = now();
         let mut entries = Vec::new();
         loop {
-            // A slow round alone is no sign that clients still write.
+            // Check the deadline before the round rather than after it, because one slow round does
+            // not prove that clients are still writing.
             let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
             self.copy_catalog(link, &mut entries)?;
             self.filler.submit()?;
@@ -257,8 +274,8 @@ impl Copy<'_, '_> {
         }
     }
 
-    /// Selects a database, and the one of the target with the same number. If only the first has
-    /// keys, or the user has chosen one, the target is the one that the user has selected.
+    /// Selects `database` on both the source and the target. If only one database is being copied,
+    /// it goes to the target database that the user selected instead.
     fn select(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
         database.map_or(Ok(()), |database| link.select(database))?;
         let is_alone = self.source.databases.len() <= 1;
@@ -273,7 +290,7 @@ impl Copy<'_, '_> {
     fn copy_database(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
         self.select(link, database)?;
         let mut progress = Progress::new("copying", Unit::Entries);
-        // The keys of the cluster's nodes that were reached so far.
+        // The progress total only includes the keys of the cluster nodes visited so far.
         let mut seen = 0;
         let mut total = self.source.pattern.is_none().then_some(0);
         at_each(link, |link| {
@@ -317,7 +334,8 @@ impl Copy<'_, '_> {
         Ok(())
     }
 
-    /// Copies databases that have got their first keys. Returns whether there are any.
+    /// Copies any databases that have become non-empty during the import. Returns whether there
+    /// were any.
     fn copy_new_databases(&mut self, link: &mut Link) -> Result<bool> {
         if self.source.databases.is_empty() {
             return Ok(false);
@@ -334,7 +352,7 @@ impl Copy<'_, '_> {
         Ok(!new.is_empty())
     }
 
-    /// Copies the known changes. Returns the number of writes.
+    /// Copies the keys that are known to have changed, and returns the number of writes made.
     fn copy_changes(&mut self) -> Result<u64> {
         let begun = self.rewritten;
         for node in 0..self.source.changes.nodes.len() {
@@ -361,7 +379,7 @@ impl Copy<'_, '_> {
         Ok(self.rewritten - begun)
     }
 
-    /// Gives a key of the target its new state.
+    /// Updates or deletes a key in the target to match its current state on the source.
     fn store_change(&mut self, item: Item) -> Result<()> {
         let key = match &item {
             Item::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
@@ -384,21 +402,22 @@ impl Copy<'_, '_> {
         self.skipped.store(remove, self.filler)
     }
 
-    /// Names the search indexes of a Redis as lost. Those of an Aryavarth are copied with its catalog.
+    /// Records the search indexes of a Redis source as skipped. The indexes of an Aryavarth source
+    /// are copied with its catalog instead.
     fn note_indexes(&mut self, link: &mut Link) -> Result<()> {
         let count = search_indexes(link)?.len() as u64;
         if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
             return Ok(());
         }
         let text = format!("{} (`migrate` takes indexes over)", counted(count, "search index"));
-        // Each master of a cluster has the same ones.
+        // Report the indexes only once, because every master of a cluster has the same ones.
         if !self.skipped.other_data.contains(&text) {
             self.skipped.other_data.push(text);
         }
         Ok(())
     }
 
-    /// Copies the entries of the catalog that are not in `copied`.
+    /// Copies the function libraries and index definitions that are not already in `copied`.
     fn copy_catalog(&mut self, link: &mut Link, copied: &mut Vec<Entry>) -> Result<()> {
         let mut entries = Vec::new();
         for read in [catalog::libraries, catalog::indexes] {

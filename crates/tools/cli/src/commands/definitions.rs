@@ -1,4 +1,4 @@
-//! Decides which libraries of functions and which indexes an import adds to its target.
+//! Decides which function libraries and search indexes an import adds to its target.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use crate::failure::{Result, warn};
 use crate::output::Style;
 use crate::store::Added;
 
-/// Indexes belong to database 0.
+/// Whether search indexes are imported. They exist only in database 0, so both the source and the
+/// target must include it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Indexes {
     Wanted,
@@ -23,13 +24,14 @@ enum Indexes {
 pub struct Definitions {
     if_exists: IfExists,
     indexes: Indexes,
-    /// The entries that this import has brought. It may bring newer versions of them.
+    /// The definitions added by this import, which it is allowed to overwrite with newer versions.
     own: BTreeSet<String>,
     style: Style,
 }
 
 impl Definitions {
-    /// `database` is the only one that is imported, if the user has chosen one.
+    /// Creates the policy for one import. `database` is the source database if the user restricted
+    /// the import to one.
     pub fn new(
         arguments: &Import,
         database: Option<u64>,
@@ -46,7 +48,8 @@ impl Definitions {
         Definitions { if_exists, indexes, own: BTreeSet::new(), style }
     }
 
-    /// Adds an entry if it is wanted. Prints a warning and returns false if the target cannot take it.
+    /// Adds a library or index definition if it applies to this import. Prints a warning and
+    /// returns `false` if the target cannot accept it.
     pub fn add(&mut self, entry: &Entry, filler: &mut Filler<'_>) -> Result<bool> {
         let title = title(entry);
         let if_exists = if self.own.contains(&title) { IfExists::Replace } else { self.if_exists };

@@ -1,5 +1,6 @@
-//! `export`: writes all databases and functions to a file, or fails and names what the file cannot keep. The
-//! records of a directory are in the order in which they were stored, those of a server in no particular order.
+//! `export`: writes all databases and functions to a file, or fails with a list of what the format
+//! cannot represent. Records from a directory are written in storage order, and records from a
+//! server in no particular order.
 
 pub(super) mod losses;
 mod rdb;
@@ -21,9 +22,12 @@ use crate::formats::{ExportFormat, Format, LeftOut, write_entry};
 use crate::output::{Output, Style, counted, to_json};
 use crate::store::Flow;
 
-/// Runs the command. Fails with [`Exit::Corrupt`] at the first corrupt record, or with
-/// `--skip-damaged` after all others are written. Fails with [`Exit::Input`] if the file would lack
-/// something else, unless there is `--allow-loss`.
+/// Runs `export`.
+///
+/// # Errors
+/// Fails with [`Exit::Corrupt`] at the first corrupt record or, with `--skip-damaged`, after
+/// writing all intact records. Fails with [`Exit::Input`] if any other data would be lost, unless
+/// `--allow-loss` is given.
 pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
     let on_corruption =
         if arguments.skip_damaged { OnCorruption::LeaveOut } else { OnCorruption::Stop };
@@ -127,13 +131,14 @@ fn write_lines(
 /// What to do with a corrupt record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCorruption {
-    /// Fail, and write no file.
+    /// Abort the export without writing a file.
     Stop,
-    /// Write all other records.
+    /// Skip the corrupt record and export the rest.
     LeaveOut,
 }
 
-/// Corrupt records, and intact records with invalid values.
+/// Handles and counts the bad records found during an export: those that are corrupt, and those
+/// that are intact but hold an invalid value.
 pub struct Corruption {
     on_corruption: OnCorruption,
     style: Style,
@@ -152,7 +157,7 @@ impl Corruption {
         }
     }
 
-    /// Skips a record that cannot be read, if the user wants that.
+    /// Skips an unreadable record if the user allowed that, and otherwise returns the error.
     fn leave_out_one(&mut self, error: Error) -> Result<()> {
         if self.on_corruption == OnCorruption::Stop || !is_of_one_record(&error) {
             return Err(error.into());
@@ -167,12 +172,13 @@ impl Corruption {
     }
 }
 
-/// Whether reading can continue after `error`.
+/// Returns whether `error` affects only one record, so that reading can continue.
 fn is_of_one_record(error: &Error) -> bool {
     error.is_corruption() || matches!(error, Error::Io { .. })
 }
 
-/// Prints the result, on standard error if the records go to standard output.
+/// Prints the export summary. If the records were written to standard output, a JSON summary goes
+/// to standard error instead.
 fn report(place: &Place, written: u64, corruption: &Corruption, output: &mut Output) -> Result<()> {
     let mut json = json!({ "records": written, "damaged": corruption.left_out });
     let mut text = format!("exported {}", counted(written, "record"));

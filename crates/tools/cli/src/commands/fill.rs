@@ -1,19 +1,19 @@
-//! Writes records in batches, for `import`.
+//! Writes imported records in pipelined batches.
 //!
 //! ```text
 //! records ─▶ batch of N ─▶ submit ─▶ … in flight … ─▶ stored
 //!                                                       └▶ (--acknowledge) the count so far
 //! ```
 //!
-//! Batches are submitted without waiting for earlier ones. So one sync serves many batches, and
-//! records are read while the disk or the network is busy.
+//! Each batch is submitted without waiting for earlier ones to finish. This lets one sync cover
+//! many batches, and overlaps reading the input with disk or network I/O.
 //!
 //! Invariants:
-//! - After a crash, a batch is stored as a whole or not at all. Batches are stored in order, so the
-//!   first part of the records remains. (A server may refuse a record and accept all others. In a
-//!   cluster, batches are not atomic.)
-//! - A count is printed only when all records that it includes are as durable as `--durability` or
-//!   the server promises.
+//! - Batches are atomic and are stored in order, so a crash leaves a prefix of the input. There are
+//!   two exceptions: a server may reject one record while accepting the rest, and batches are not
+//!   atomic in a cluster.
+//! - A count is printed only once every record it includes is as durable as `--durability` or the
+//!   server promises.
 
 use std::num::NonZeroUsize;
 
@@ -29,9 +29,9 @@ use crate::formats::Operation;
 use crate::output::Output;
 use crate::store::{Added, Batch, Ingest, Outcome, Refused};
 
-/// Length of keys and values that ends a batch, in bytes.
+/// A batch is submitted once its keys and values total this many bytes.
 const BATCH_BYTES: u64 = 4 << 20;
-/// Maximum length of the batches in flight, in bytes.
+/// Limit on the total size of in-flight batches, in bytes.
 const IN_FLIGHT_BYTES: u64 = 16 << 20;
 
 /// Whether to print the number of stored records after each batch.
@@ -42,18 +42,18 @@ pub enum Acknowledge {
 }
 
 impl Acknowledge {
-    /// What `--acknowledge` asks for.
+    /// Returns the mode selected by the `--acknowledge` flag.
     pub fn of(arguments: &Import) -> Acknowledge {
         if arguments.acknowledge { Acknowledge::EachBatch } else { Acknowledge::Nothing }
     }
 }
 
-/// What to do with a record that the server refuses because of its key or value.
+/// What to do when the server rejects a record because of its key or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRefusal {
-    /// Fail.
+    /// Fail the import at the first rejected record.
     Stop,
-    /// Store all others.
+    /// Skip the rejected record and store the rest.
     Skip,
 }
 
@@ -63,25 +63,26 @@ pub struct Filler<'a> {
     output: &'a mut Output,
     acknowledge: Acknowledge,
     batch_length: usize,
-    /// Records that are not submitted yet.
+    /// Records that have not been submitted yet.
     batch: Batch,
     /// Number of batches in flight.
     in_flight: usize,
-    /// Length of the batches in flight, in bytes.
+    /// Total size of the in-flight batches, in bytes.
     in_flight_bytes: u64,
     pub on_refusal: OnRefusal,
-    /// Number of stored records before the first failure.
+    /// Number of records stored before the first failure.
     pub stored: u64,
-    /// Number of stored records after the first failure, if there is one.
+    /// Number of records stored after the first failure, or `None` if nothing has failed.
     pub beyond: Option<u64>,
-    /// The reason for each skipped record, with its key.
+    /// One error per skipped record, naming the key and the reason.
     pub reasons: Vec<Failure>,
     /// Number of stored batches.
     pub batches: u64,
 }
 
 impl<'a> Filler<'a> {
-    /// `output` receives the acknowledgements.
+    /// Creates a writer that submits up to `batch` records at a time and prints any
+    /// acknowledgements to `output`.
     pub fn new(
         ingest: Ingest,
         batch: NonZeroUsize,
@@ -104,21 +105,21 @@ impl<'a> Filler<'a> {
         }
     }
 
-    /// Writes to another database from now on, once all earlier writes are stored.
+    /// Waits for all earlier writes to be stored, then switches to another database.
     pub fn select(&mut self, database: u64) -> Result<()> {
         self.submit()?;
         self.await_commits()?;
         self.ingest.select(database)
     }
 
-    /// Adds an entry of the catalog, once all earlier writes are stored.
+    /// Waits for all earlier writes to be stored, then adds a function library or index definition.
     pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         self.submit()?;
         self.await_commits()?;
         self.ingest.add_entry(entry, if_exists)
     }
 
-    /// Adds a write to the batch. A large write starts a new batch, so that it is alone in it.
+    /// Adds a write to the current batch. A large value is given a batch of its own.
     pub fn add(&mut self, operation: Operation) -> Result<()> {
         if operation.value().len() as u64 >= BATCH_BYTES {
             self.submit()?;
@@ -127,13 +128,13 @@ impl<'a> Filler<'a> {
         Ok(())
     }
 
-    /// Whether the batch has reached its maximum size.
+    /// Returns whether the current batch has reached its record or byte limit.
     pub fn is_full(&self) -> bool {
         self.batch.len() >= self.batch_length || self.batch.bytes() >= BATCH_BYTES
     }
 
-    /// Submits the batch, and waits while too many bytes are in flight. The error may be that of an
-    /// earlier batch.
+    /// Submits the current batch, and blocks while too much data is in flight. A returned error may
+    /// come from an earlier batch.
     pub fn submit(&mut self) -> Result<()> {
         if !self.batch.is_empty() {
             let batch = std::mem::take(&mut self.batch);
@@ -168,7 +169,8 @@ impl<'a> Filler<'a> {
 
     fn is_too_much_in_flight(&self) -> bool {
         let most = match self.acknowledge {
-            // The process that reads the count may wait for it before it sends the next line.
+            // Do not pipeline, because the producer may wait for each acknowledgement before it
+            // sends the next line.
             Acknowledge::EachBatch => 1,
             Acknowledge::Nothing => self.ingest.window(),
         };
@@ -208,8 +210,8 @@ impl<'a> Filler<'a> {
         self.report_stored()
     }
 
-    /// Counts stored records. `stored` must not include those after a failure, as the user
-    /// continues from there.
+    /// Adds to the count of stored records. Records stored after a failure are counted separately,
+    /// because the user resumes the import from `stored`.
     fn count(&mut self, records: u64) {
         *self.beyond.as_mut().unwrap_or(&mut self.stored) += records;
     }
@@ -222,8 +224,8 @@ impl<'a> Filler<'a> {
         let json = json!({ "acknowledged": stored });
         let reported =
             self.output.result(&json, &stored.to_string()).and_then(|()| self.output.flush());
-        // The reader has closed the output. The import continues, as only the acknowledgements are
-        // lost.
+        // If the reader has closed the output, keep importing, because only the acknowledgements
+        // are lost.
         if let Err(Failure::ReaderGone) = reported {
             self.acknowledge = Acknowledge::Nothing;
             return Ok(());
@@ -242,7 +244,7 @@ pub enum Unfit {
 }
 
 impl Unfit {
-    /// Checks the lengths of the key and the value.
+    /// Returns which size limit the operation's key or value exceeds, or `None` if both fit.
     pub fn of(operation: &Operation) -> Option<Unfit> {
         let key = operation.key().len();
         let value = operation.value().len();
@@ -253,7 +255,7 @@ impl Unfit {
         }
     }
 
-    /// The error message.
+    /// Returns an error message that states the actual and maximum lengths.
     pub fn detail(self) -> String {
         let (what, length, maximum) = match self {
             Unfit::Key(length) => ("key", length, MAX_KEY_LENGTH),

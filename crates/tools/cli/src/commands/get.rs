@@ -35,8 +35,8 @@ pub fn run(arguments: &Get, context: &Context, output: &mut Output) -> Result<()
     }
 }
 
-/// Fails with [`Exit::Input`] if the value is not a string. Its bytes mean nothing to users.
-/// `--json` prints it as JSON.
+/// Fails with [`Exit::Input`] if the value is not a string, because its internal encoding is
+/// meaningless to users. Such values can be printed with `--json`.
 fn refuse_collection(record: &Record) -> Result<()> {
     let Some(name) = type_name(record.tag, &record.value) else { return Ok(()) };
     let text = format!("{} has a value of type {name}, not a string", named(&record.key));

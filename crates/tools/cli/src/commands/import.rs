@@ -1,8 +1,8 @@
-//! `import`: loads the records of a file in batches. `import --from` is in [`copy`](super::copy),
-//! and that of RDB files of Redis in [`rdb`].
+//! `import`: loads records from a file in batches. See [`copy`](super::copy) for `import --from`,
+//! and [`rdb`] for Redis RDB files.
 //!
-//! If a line is invalid, all records before it are stored, and the message contains their number.
-//! With `--skip-unreadable`, the line is named in a warning, and the import continues.
+//! If a line is invalid, all earlier records are stored and the error reports how many there were.
+//! With `--skip-unreadable`, the line produces a warning instead and the import continues.
 
 mod rdb;
 
@@ -27,11 +27,12 @@ use crate::logical_backup;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 
-/// Maximum length of a line, in bytes: the longest key and value with every byte written as
-/// `\u00xx`, and the field names. Collections of short elements are packed more densely.
+/// Maximum length of an input line, in bytes. It allows for the longest key and value with every
+/// byte escaped as `\u00xx`, plus the field names. Values get extra room, because collections of
+/// short elements expand even more in JSON.
 const MAX_LINE_LENGTH: usize = 6 * MAX_KEY_LENGTH + 16 * MAX_VALUE_LENGTH + 1024;
 
-/// Runs the command. Fails with [`Exit::Input`] at an invalid line.
+/// Runs `import`. Fails with [`Exit::Input`] if a line is invalid.
 pub fn run(arguments: Import, context: &Context, output: &mut Output) -> Result<()> {
     match (&arguments.from, &arguments.file) {
         (Some(url), _) => copy::run(url, &arguments, context, output),
@@ -90,7 +91,7 @@ fn from_file(
     output.result(&json, &text)
 }
 
-/// Reports the records that were skipped because the server has refused them.
+/// Reports the records that were skipped because the server rejected them.
 fn report_refused(filler: &Filler<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
     filler.reasons.iter().try_for_each(|reason| match reason {
         Failure::Reported { message, .. } => unreadable.skip(message),
@@ -120,7 +121,7 @@ fn refuse_directory(place: &Place, context: &Context) -> Result<()> {
     Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
 }
 
-/// Fails with [`Exit::Usage`] if there are options that apply only to keys of Redis.
+/// Fails with [`Exit::Usage`] if options were given that apply only to imports from Redis.
 fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
     let has_databases = format == Format::Jsonl;
     if !arguments.strict && (has_databases || arguments.db.is_none()) && arguments.pattern.is_none()
@@ -131,14 +132,14 @@ fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
     Err(Failure::new(Exit::Usage, text))
 }
 
-/// How to copy the keys of an append-only file.
+/// Returns a hint that explains how to import the keys of a Redis append-only file.
 pub fn advice_to_copy(context: &Context) -> String {
     let import = context.command_line().words("import --from redis://127.0.0.1:PORT");
     format!("start redis-server with this file, then copy its keys: {import}")
 }
 
-/// Fails with [`Exit::Input`] if a file that begins with `start` has no lines of text. `format` is
-/// the format for its name, if any.
+/// Fails with [`Exit::Input`] if the file's first bytes, `start`, show that it is not plain text.
+/// `format` is the format implied by the file name, if any.
 fn refuse_foreign(
     place: &Place,
     start: &[u8],
@@ -148,7 +149,7 @@ fn refuse_foreign(
     let (Place::File(path), Some(kind)) = (place, Foreign::of(start)) else { return Ok(()) };
     let import = context.command_line().words("import");
     let (what, advice) = match kind {
-        // Their parsers read JSON, or report the line.
+        // Leave JSON input to these parsers, which either accept it or report the offending line.
         Foreign::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => return Ok(()),
         Foreign::Json => {
             let import = import.argument(path).words("--format jsonl");
@@ -162,11 +163,11 @@ fn refuse_foreign(
     Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
 }
 
-/// Why reading stopped.
+/// The reason why an import stopped reading its input early.
 enum Stop {
-    /// A line is invalid.
+    /// An input line is invalid. Holds the error message.
     BadLine(String),
-    /// A batch was not stored, the file cannot be read, or the count cannot be printed.
+    /// Storing a batch, reading the file or printing an acknowledgement failed.
     Failed(Failure),
 }
 
@@ -176,7 +177,7 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Reads all lines and submits them in batches. The last batch may not be submitted.
+/// Reads all lines and submits them in batches. The caller must submit the final, partial batch.
 fn lines(
     filler: &mut Filler<'_>,
     databases: &mut Databases,
@@ -216,7 +217,7 @@ fn lines(
     Ok(())
 }
 
-/// The content of a line. `None` for a blank line.
+/// Parses and validates one input line. Returns `None` if it is blank.
 fn read(line: &[u8], format: Format, number: u64) -> std::result::Result<Option<Item>, String> {
     let line = match line.strip_suffix(b"\n") {
         Some(line) => line,

@@ -11,7 +11,7 @@ use crate::formats::escape;
 use crate::output::{Output, Style};
 use crate::store::{Directory, Store, no_keyspace};
 
-/// Runs the command. Fails with [`Exit::NotFound`] if the keyspace to drop does not exist.
+/// Runs `keyspaces`. Fails with [`Exit::NotFound`] if the keyspace to drop does not exist.
 pub fn run(arguments: Keyspaces, context: &Context, output: &mut Output) -> Result<()> {
     match arguments.command {
         None => {
@@ -47,7 +47,7 @@ fn change(
     Ok(directory.store.close()?)
 }
 
-/// A keyspace as JSON.
+/// Returns a keyspace's name, kind and key count as a JSON object.
 pub fn to_value(keyspace: &KeyspaceInfo) -> Value {
     json!({ "name": keyspace.name, "kind": keyspace.kind.to_string(), "keys": keyspace.len })
 }

@@ -1,8 +1,9 @@
-//! `log`: prints the log as JSON, one object per record, in the format of KVS1.
+//! `log`: prints the log in the KVS1 format, with one JSON object per record.
 //!
-//! A large collection of a server has a record for its root and one for each element. For the root,
-//! `log` prints the elements that the collection has now. It prints the records of elements only with
-//! `--physical` or `--keyspace elements`, and likewise those of the keyspace `changes`.
+//! A server stores a large collection as a root record plus separate records for its elements. For
+//! a root record, `log` prints the collection's current contents. The element records themselves
+//! are shown only with `--physical` or `--keyspace elements`, and the `changes` keyspace is hidden
+//! in the same way.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -23,19 +24,20 @@ use crate::formats::JsonRecord;
 use crate::output::Output;
 use crate::store::{Detail, LargeCollections, Record};
 
-/// A line of the output.
+/// One log record, as printed in the JSON output.
 #[derive(Serialize)]
 struct Line<'a> {
     #[serde(flatten)]
     record: Shown<'a>,
-    /// Omitted for the default keyspace, and if the user named one.
+    /// The record's keyspace. Omitted for the default keyspace, or if the user selected one with
+    /// `--keyspace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<Cow<'a, str>>,
     #[serde(flatten)]
     physical: Option<Physical>,
 }
 
-/// The operation of a record.
+/// The JSON representation of a log record's operation.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Shown<'a> {
@@ -43,7 +45,7 @@ enum Shown<'a> {
     Replicated(JsonReplicated),
 }
 
-/// A record that belongs to no key. Most are of a replicated log.
+/// A log record that is not associated with a key. Most such records hold Raft metadata.
 #[derive(Serialize)]
 struct JsonReplicated {
     cmd: &'static str,
@@ -85,7 +87,7 @@ impl JsonReplicated {
     }
 }
 
-/// The position of a record and its bytes.
+/// A record's location in the log and its raw bytes, as printed with `--physical`.
 #[derive(Serialize)]
 struct Physical {
     segment: u64,
@@ -102,15 +104,15 @@ enum View {
     Physical,
 }
 
-/// The value of a record.
+/// Whether a record's value is available for printing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Content {
     Known,
-    /// A large collection that no longer exists, or is too long to print.
+    /// The value is a large collection that no longer exists or is too large to print.
     Unknown,
 }
 
-/// Runs the command. At a corrupt record it fails after it has printed all records before it.
+/// Runs `log`. If a record is corrupt, prints all earlier records and then fails.
 pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()> {
     let view = if arguments.physical { View::Physical } else { View::Logical };
     let mut left = arguments.limit.unwrap_or(usize::MAX);
@@ -153,7 +155,8 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
     printed
 }
 
-/// Replaces the root of a large collection by its elements. `large` is opened for the first root.
+/// If `record` is the root of a large collection, replaces its value with the collection's
+/// elements. `large` is initialized on first use.
 fn resolve(
     record: &mut LogRecord,
     context: &Context,
@@ -178,11 +181,12 @@ fn resolve(
     let root =
         Record { key: key.clone(), value: std::mem::take(value), tag, version: None, expires_at };
     (record.tag, *value) = value_type.map_or((tag, Vec::new()), |it| (it.tag(), it.prefix()));
-    // Each change of a module type writes its root. All of them would show the newest body.
+    // Omit the value of a module type. Every update rewrites the root, so all of those records
+    // would misleadingly show the latest body.
     if is_module(tag) {
         return Ok(Content::Unknown);
     }
-    // All corruption is reported at the end of the log.
+    // Ignore corrupt elements here, because all corruption is reported at the end of the log.
     match large.resolve(root, Detail::Value, &mut |_| Ok(())) {
         Ok(Some(whole)) => {
             record.tag = whole.tag;

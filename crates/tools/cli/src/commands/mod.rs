@@ -1,7 +1,7 @@
-//! The commands, one file for each. They work with a directory or a server.
+//! The CLI subcommands, one per module. They operate on either a store directory or a server.
 //!
-//! Commands that access a few keys open the store without background threads. Commands that move
-//! much data open it with background maintenance.
+//! Commands that access only a few keys open the store without background threads, while bulk
+//! commands enable background maintenance.
 
 mod advice;
 mod backup;
@@ -53,14 +53,14 @@ pub enum Location {
     Server(Box<Endpoint>),
 }
 
-/// What all commands share: the location of the store and the options to open it.
+/// State shared by all subcommands: the location of the store and the options for opening it.
 pub struct Context {
     location: Location,
     durability: Durability,
     lock_timeout: Duration,
-    /// The keyspace that the user named.
+    /// The keyspace selected with `--keyspace`, if any.
     keyspace: Option<String>,
-    /// The name of the command.
+    /// Name of the subcommand being run.
     command: &'static str,
     server: Server,
     style: Style,
@@ -71,12 +71,14 @@ impl Context {
         &self.location
     }
 
-    /// Options for connecting to servers that the command itself names, as in `import --from`.
+    /// Returns the connection options, for commands that connect to an additional server, such as
+    /// `import --from`.
     pub fn server(&self) -> &Server {
         &self.server
     }
 
-    /// The directory of the store. Fails with [`Exit::Usage`] if the store is behind a server.
+    /// Returns the store's directory. Fails with [`Exit::Usage`] if the user specified a server
+    /// instead.
     pub fn directory(&self) -> Result<&Path> {
         match &self.location {
             Location::Directory(directory) => Ok(directory),
@@ -84,7 +86,7 @@ impl Context {
         }
     }
 
-    /// Options for a command that only reads.
+    /// Returns the engine options for a command that only reads.
     pub fn reading(&self) -> Options {
         Options::default()
             .durability(self.durability)
@@ -93,8 +95,8 @@ impl Context {
             .lock_timeout(self.lock_timeout)
     }
 
-    /// Opens the store in a directory for a command that only reads. Opens it read-only if the user
-    /// lacks permission to write, or the file system is read-only.
+    /// Opens the store in `directory` for reading. Falls back to read-only mode if the user lacks
+    /// write permission or the file system is read-only.
     pub fn read_directory(&self, directory: &Path) -> aryavarth::Result<KvStore> {
         match KvStore::open_with(directory, self.reading()) {
             Err(error) if error.is_access_refused() => {
@@ -136,7 +138,8 @@ impl Context {
         create: Create,
         maintenance: Maintenance,
     ) -> Result<Directory> {
-        // A new store does not have the keyspace.
+        // Do not create a store if `--keyspace` was given, because a new store would not contain
+        // that keyspace.
         let create = if self.keyspace.is_some() { Create::Never } else { create };
         if create == Create::IfMissing {
             logical_backup::refuse(directory)?;
@@ -167,21 +170,23 @@ impl Context {
         Ok(())
     }
 
-    /// Uses the keyspace that the user named. Fails with [`Exit::NotFound`] if there is none.
+    /// Selects the keyspace given with `--keyspace`. Fails with [`Exit::NotFound`] if it does not
+    /// exist.
     pub fn select(&self, store: KvStore) -> Result<Directory> {
-        // One keyspace can be read, so that the data can be rescued if no server starts.
+        // Allow reads of an explicitly named keyspace even in a half-replaced store, so that data
+        // can be rescued when the server cannot start.
         if self.keyspace.is_none() || self.may_write() {
             refuse_half_replaced(&store)?;
         }
         Directory::new(store, self.keyspace.as_deref())
     }
 
-    /// The name of the keyspace, if the user named one.
+    /// Returns the name given with `--keyspace`, if any.
     pub fn keyspace(&self) -> Option<&str> {
         self.keyspace.as_deref()
     }
 
-    /// Refuses writes to the directory of a cluster's node, as they would not be replicated.
+    /// Rejects direct writes to a cluster node's directory, because they would bypass replication.
     fn refuse_to_write_alone(&self, store: &KvStore) -> Result<()> {
         if !self.may_write() || !is_of_cluster(store) {
             return Ok(());
@@ -194,8 +199,7 @@ impl Context {
         Err(Failure::new(Exit::Refused, text))
     }
 
-    /// Opens the store for many writes. A store in a directory runs background maintenance
-    /// meanwhile.
+    /// Opens the store for bulk loading. A local store runs background maintenance during the load.
     pub fn fill(&self) -> Result<Ingest> {
         match &self.location {
             Location::Directory(directory) => {
@@ -206,7 +210,8 @@ impl Context {
         }
     }
 
-    /// Whether the command uses database 0, alone or with the others.
+    /// Returns whether the command applies to database 0, either alone or together with the other
+    /// databases.
     pub fn has_first_database(&self) -> bool {
         match &self.location {
             Location::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
@@ -217,7 +222,7 @@ impl Context {
     }
 }
 
-/// Opens a server, or all nodes of its cluster, for many writes.
+/// Connects to a server, or to all nodes of its cluster, for bulk loading.
 fn fill_server(endpoint: &Endpoint) -> Result<Ingest> {
     let mut link = endpoint.connect()?;
     Ok(match across_failovers(&mut link, |link, _| ClusterIngest::of(link))? {
@@ -246,7 +251,8 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
     dispatch(arguments.command, &context, output).map_err(|failure| context.advise(failure))
 }
 
-/// Fails with [`Exit::Usage`] if an address chooses a database for a command that concerns all.
+/// Fails with [`Exit::Usage`] if the address selects a database but the command applies to all
+/// databases.
 fn refuse_database(address: &Address, command: &Command) -> Result<()> {
     let replaces = match command {
         Command::Backup(_) => false,
@@ -254,7 +260,7 @@ fn refuse_database(address: &Address, command: &Command) -> Result<()> {
         Command::Migrate(migrate) => migrate.replace,
         _ => return Ok(()),
     };
-    // The URLs of most applications end with /0.
+    // Tolerate `/0` unless data is being replaced, because most application URLs end that way.
     let Some(number) = address.database.filter(|number| *number > 0 || replaces) else {
         return Ok(());
     };
@@ -291,19 +297,21 @@ fn location(
     Ok(Location::Server(Box::new(Endpoint { others, ..endpoint })))
 }
 
-/// Parses `--addr`: a server, its socket, or several nodes of a cluster.
+/// Parses `--addr`, which may be a server address, a Unix socket path or a comma-separated list of
+/// cluster nodes.
 fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
     if text.starts_with('/') {
         return Ok(vec![Address { host: text.to_owned(), ..Address::local() }]);
     }
-    // The password in a URL may contain a comma.
+    // Do not split a URL at commas, because its password may contain one.
     if text.contains("://") {
         return Ok(vec![address("--addr", text, style)?]);
     }
     text.split(',').map(|text| address("--addr", text.trim(), style)).collect()
 }
 
-/// Parses the address given as `option`. Fails with [`Exit::Usage`].
+/// Parses the address passed to the option named `option`. Fails with [`Exit::Usage`] if it is
+/// invalid.
 pub fn address(option: &str, text: &str, style: Style) -> Result<Address> {
     let address = Address::parse(text)
         .map_err(|detail| Failure::new(Exit::Usage, format!("{option}: {detail}")))?;

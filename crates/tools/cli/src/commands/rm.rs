@@ -9,8 +9,7 @@ use crate::arguments::Rm;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Runs the command. Fails with [`Exit::NotFound`] if a key did not exist, after it has removed the
-/// others.
+/// Runs `rm`. If any key does not exist, removes the others and then fails with [`Exit::NotFound`].
 pub fn run(arguments: &Rm, context: &Context) -> Result<()> {
     let keys = arguments.keys.iter().map(|text| arguments.spelling.bytes(text));
     let keys: Vec<Vec<u8>> = keys.collect::<Result<_>>()?;

@@ -15,9 +15,9 @@ use crate::output::Style;
 
 const PROGRAM: &str = "aryavarth-server";
 
-/// Runs the command. It returns only if the server cannot be started.
+/// Runs `serve`. Returns only if the server binary cannot be executed.
 pub fn run(arguments: &ServerArguments, style: Style) -> Result<()> {
-    // The server derives the name for its messages from this.
+    // Set `argv[0]`, from which the server derives the program name in its messages.
     let mut name = std::env::args_os().next().unwrap_or_else(|| "aryavarth".into());
     name.push("-server");
     let mut server = Command::new(program());
@@ -28,7 +28,8 @@ pub fn run(arguments: &ServerArguments, style: Style) -> Result<()> {
     Err(cannot_start(&server.exec()))
 }
 
-/// The path of the server's program: in the directory of this program, or in `PATH`.
+/// Returns the path of the server binary, preferring the one next to this executable and falling
+/// back to `PATH`.
 pub fn program() -> PathBuf {
     beside_this_one().unwrap_or_else(|| PathBuf::from(PROGRAM))
 }
@@ -36,14 +37,15 @@ pub fn program() -> PathBuf {
 fn beside_this_one() -> Option<PathBuf> {
     let own = std::env::current_exe().ok()?;
     let directory = own.parent()?;
-    // Cargo puts tests in a subdirectory of the programs' directory.
+    // Also search the parent directory, because Cargo puts test executables in `deps`, one level
+    // below the binaries.
     let above = directory.parent().filter(|_| directory.ends_with("deps"));
     let directories = [Some(directory), above].into_iter().flatten();
     directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file())
 }
 
-/// The error if the server's program cannot be started. If it is missing, the hint says how to
-/// install it.
+/// Builds the error for a server binary that cannot be executed, with installation instructions if
+/// it is missing.
 pub fn cannot_start(error: &io::Error) -> Failure {
     if error.kind() != io::ErrorKind::NotFound {
         return Failure::new(Exit::Io, format!("cannot start {PROGRAM}: {error}"));

@@ -11,7 +11,8 @@ use crate::failure::{Failure, Result};
 use crate::files::{Place, Source};
 use crate::store::{Condition, SetResult, Terms};
 
-/// Runs the command. Fails with [`Exit::NotFound`] if a condition is not met.
+/// Runs `set`. Fails with [`Exit::NotFound`] if the `--if-absent` or `--if-present` condition is
+/// not met.
 pub fn run(arguments: Set, context: &Context) -> Result<()> {
     let key = arguments.spelling.bytes(&arguments.key)?;
     let condition = match (arguments.if_absent, arguments.if_present) {

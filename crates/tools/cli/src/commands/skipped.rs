@@ -15,33 +15,33 @@ use crate::formats::Operation;
 use crate::output::{Style, counted};
 use crate::spelling::named;
 
-/// Numbers of keys that were not copied.
+/// Counts of the keys and other data that an import skipped, by reason.
 #[derive(Debug, Default, Serialize)]
 pub struct Skipped {
-    /// Keys of unknown types, such as those of modules, by type.
+    /// Number of skipped keys for each unknown type, such as module types.
     pub types: BTreeMap<String, u64>,
     pub keys_too_long: u64,
     pub values_too_long: u64,
-    /// Keys that the target server refused because of their name or value.
+    /// Number of keys that the target server rejected because of their name or value.
     pub refused: u64,
-    /// Keys that were removed before their values were read.
+    /// Number of keys that were deleted on the source before their values could be read.
     pub vanished: u64,
-    /// Expired keys of an RDB file.
+    /// Number of keys in an RDB file that had already expired.
     pub expired: u64,
-    /// Libraries of functions.
+    /// Number of function libraries that were skipped.
     pub libraries: u64,
-    /// Whether the source did not show its libraries.
+    /// Whether the source refused to list its function libraries.
     pub libraries_unknown: bool,
-    /// What an RDB file has besides keys and libraries, such as search indexes.
+    /// Descriptions of skipped data other than keys and libraries, such as search indexes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_data: Vec<String>,
-    /// A message for each key that is too long, or whose value is.
+    /// One warning for each key whose name or value was too long.
     #[serde(skip)]
     too_long: Vec<String>,
 }
 
 impl Skipped {
-    /// Submits a write. Counts it as skipped if the store cannot contain it.
+    /// Queues a write, or counts it as skipped if its key or value is too long to store.
     pub fn store(&mut self, operation: Operation, filler: &mut Filler<'_>) -> Result<()> {
         match Unfit::of(&operation) {
             Some(unfit @ Unfit::Key(_)) => {
@@ -60,7 +60,8 @@ impl Skipped {
         self.too_long.push(format!("{}: the value is too long", named(key)));
     }
 
-    /// Adds an entry of the catalog to the target. Counts it as skipped if the target refuses it.
+    /// Adds a function library or index definition to the target, or counts it as skipped if the
+    /// target rejects it.
     pub fn store_entry(
         &mut self,
         entry: &Entry,
@@ -82,8 +83,9 @@ impl Skipped {
         Ok(())
     }
 
-    /// Waits until all submitted keys are stored, and names those that the target cannot hold. Returns the
-    /// number of stored keys and the first failure, beginning with that of `read`.
+    /// Waits for all pending writes, closes the target, and warns about each key that it could not
+    /// store. Returns the number of stored keys and the first error, with an error in `read` taking
+    /// precedence.
     pub fn finish(
         &mut self,
         mut filler: Filler<'_>,
@@ -106,14 +108,14 @@ impl Skipped {
         (copied, read.and(submitted).and(committed).and(closed))
     }
 
-    /// Number of existing keys that cannot be stored here.
+    /// Returns the number of live source keys that the target could not store.
     fn unfit(&self) -> u64 {
         let types: u64 = self.types.values().sum();
         types + self.keys_too_long + self.values_too_long + self.refused
     }
 
-    /// The reasons as text: `3 values of type vectorset, 1 key too long`. `None` if all keys were
-    /// copied.
+    /// Summarizes what was skipped, as in `3 values of type vectorset, 1 key too long`. Returns
+    /// `None` if nothing was.
     fn text(&self) -> Option<String> {
         let types = self
             .types
@@ -135,16 +137,18 @@ impl Skipped {
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
-    /// The end of the report: `; skipped 1 key too long`. Empty if all keys were copied.
+    /// Returns the text to append to the import summary, such as `; skipped 1 key too long`, or an
+    /// empty string if nothing was skipped.
     pub fn suffix(&self) -> String {
         self.text().map_or_else(String::new, |text| format!("; skipped {text}"))
     }
 
-    /// Fails with [`Exit::Input`] if a key exceeded a limit or was refused, unless there is
-    /// `--skip-unreadable`. Other losses, such as keys of unknown types, fail only with `--strict`,
-    /// and are otherwise a warning.
+    /// Fails with [`Exit::Input`] if a key exceeded a limit or was rejected, unless
+    /// `--skip-unreadable` was given. Other losses, such as keys of unknown types, are errors with
+    /// `--strict` and warnings otherwise.
     pub fn judge(&self, arguments: &Import, style: Style) -> Result<()> {
-        // That the libraries are unknown was a warning before.
+        // Libraries that could not be listed were already warned about, so they matter here only
+        // with `--strict`.
         let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;
         let message = match self.unfit() {
             0 if are_skipped => "libraries of functions were not copied".to_owned(),

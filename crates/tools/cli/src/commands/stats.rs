@@ -39,7 +39,7 @@ fn of_server(info: &str, output: &mut Output) -> Result<()> {
 }
 
 fn figure(text: &str) -> Value {
-    // Versions and times such as 0123 are no numbers: a number would lose the zeros.
+    // Keep values such as `0123` as strings, because a JSON number would drop the leading zeros.
     let is_plain = text.parse::<f64>().is_ok_and(f64::is_finite)
         && (text == "0" || text.starts_with("0.") || !text.starts_with('0'));
     match serde_json::from_str(text) {
@@ -49,7 +49,8 @@ fn figure(text: &str) -> Value {
 }
 
 fn of_directory(stats: &Stats, keyspaces: &[KeyspaceInfo], output: &mut Output) -> Result<()> {
-    // The statistics also count the elements of large collections.
+    // Sum the keyspaces instead of using the engine's key count, which also includes the elements
+    // of large collections.
     let keys: u64 = keyspaces.iter().map(|keyspace| keyspace.len).sum();
     let json = json!({
         "keys": keys,

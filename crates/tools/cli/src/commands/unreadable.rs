@@ -1,5 +1,5 @@
-//! What `restore`, `import` and `export` do with a key that cannot be read or stored: they fail
-//! and name it, unless `--skip-unreadable` lets them continue with the other keys.
+//! Handles keys that `restore`, `import` or `export` cannot read or store. By default the command
+//! fails and names the key, but with `--skip-unreadable` it warns and continues.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 
-/// The hint for a failure that `--skip-unreadable` avoids.
+/// The hint attached to failures that `--skip-unreadable` would avoid.
 pub const ADVICE: &str = "--skip-unreadable names what cannot be read, and copies everything else";
 
-/// Decides on the unreadable keys of one command, and counts those that were skipped.
+/// Decides whether an unreadable key fails the command or is skipped, and counts the skipped keys.
 pub struct UnreadableKeys {
     action: Action,
     skipped: u64,
@@ -27,7 +27,8 @@ enum Action {
 }
 
 impl UnreadableKeys {
-    /// `may_skip` says whether the user has given `--skip-unreadable`.
+    /// Creates a handler that warns about unreadable keys if `may_skip` (`--skip-unreadable`) is
+    /// set, and fails otherwise.
     pub fn new(may_skip: bool, style: Style) -> UnreadableKeys {
         let action = if may_skip { Action::Warn(style) } else { Action::Fail };
         UnreadableKeys { action, skipped: 0 }
@@ -47,7 +48,8 @@ impl UnreadableKeys {
         self.skipped
     }
 
-    /// Reports a key with a message that names it. Fails with [`Exit::Input`] unless it may be skipped.
+    /// Skips an unreadable key with the warning `message`, or fails with [`Exit::Input`] if
+    /// skipping is not allowed.
     pub fn skip(&mut self, message: &str) -> Result<()> {
         match self.action {
             Action::Fail => {
@@ -73,7 +75,7 @@ impl UnreadableKeys {
         }
     }
 
-    /// Adds the number of skipped keys, if there are any, to both forms of a command's result.
+    /// Adds the number of skipped keys, if any, to both the JSON and the text result of a command.
     pub fn add_to_result(&self, json: &mut Value, text: &mut String) {
         if self.skipped > 0 {
             json["unreadable"] = self.skipped.into();

@@ -1,5 +1,5 @@
-//! `verify`: checks all data of a store or of a backup. It changes nothing. The files are
-//! checked without opening the store, so that a corrupt store can be checked.
+//! `verify`: checks all data in a store or backup without modifying it. The files are read without
+//! opening the store, so that even a store too corrupt to open can be checked.
 
 mod collections;
 
@@ -24,7 +24,8 @@ struct Checked {
     inconsistent: Vec<Inconsistent>,
 }
 
-/// Runs the command. Fails with [`Exit::Corrupt`] after it has printed all corrupt places.
+/// Runs `verify`. If corruption is found, prints every affected location and then fails with
+/// [`Exit::Corrupt`].
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let directory = context.directory()?;
     if logical_backup::is_in(directory) {

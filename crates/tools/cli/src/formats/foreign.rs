@@ -1,21 +1,21 @@
-//! Recognises files without records by their first bytes. As plain text, they would be stored line
-//! by line.
+//! Detects files that are not plain text from their first bytes, so that `import` does not store
+//! them line by line by mistake.
 
 /// A kind of file that `import` does not read as lines of text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreign {
-    /// An append-only file of Redis.
+    /// A Redis append-only file.
     AppendOnly,
     Compressed,
-    /// JSON objects, which have a format of their own.
+    /// JSON objects, which should be imported with the `jsonl` format.
     Json,
 }
 
 impl Foreign {
-    /// Number of bytes that are sufficient to recognise a file.
+    /// Number of leading bytes needed to detect a file's kind.
     pub const START: usize = 16;
 
-    /// The kind of a file that begins with `start`. `None` if it may be text.
+    /// Detects the kind of file from its first bytes. Returns `None` if it may be plain text.
     pub fn of(start: &[u8]) -> Option<Foreign> {
         const COMPRESSED: [&[u8]; 5] =
             [b"PK\x03\x04", b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh91AY&SY"];
@@ -29,7 +29,7 @@ impl Foreign {
     }
 }
 
-/// Whether the bytes begin with a request of the Redis protocol: `*3\r\n`.
+/// Returns whether the bytes begin like a RESP request, for example with `*3\r\n`.
 fn is_request(start: &[u8]) -> bool {
     let Some(rest) = start.strip_prefix(b"*") else { return false };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

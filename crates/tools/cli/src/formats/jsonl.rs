@@ -1,4 +1,5 @@
-//! `jsonl`: the format of KVS1 and of `aryavarth log`, extended by binary data and expiry.
+//! The `jsonl` format, which is also the output of `aryavarth log`. It extends the KVS1 log format
+//! with features such as binary data and expiry.
 //!
 //! ```text
 //! {"cmd":"Set","key":"k","value":"v"}
@@ -10,10 +11,11 @@
 //! {"cmd":"Remove","key":"k"}
 //! ```
 //!
-//! Bytes that are not UTF-8 are encoded in base64. `expires_at` is in milliseconds since 1970. Values
-//! without `type` are strings. For others, see [`collections`](super::collections). A value
-//! of an unknown type has its stored bytes in `value_base64`. The other spellings of KVS1
-//! are read, too, but they do not support these extensions.
+//! Data that is not valid UTF-8 is encoded in base64, and `expires_at` is a Unix timestamp in
+//! milliseconds. A value without a `type` is a string; see [`collections`](super::collections) for
+//! the other types. A value of an unknown type is written as its raw stored bytes in
+//! `value_base64`. The alternative KVS1 syntaxes are also accepted on input, but they do not
+//! support these extensions.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -33,24 +35,24 @@ use crate::spelling::{
 };
 use crate::store::Record;
 
-/// Fields that KVS1 does not have.
+/// The fields that `jsonl` adds to the original KVS1 format.
 const EXTENSIONS: [&str; 5] = ["db", "key_base64", "type", "value_base64", "expires_at"];
 
 const TEXT_OF_COLLECTION: &str = "\"value\" is a string, but \"type\" is not: write an array or an \
     object, or put stored bytes into \"value_base64\"";
 
-/// A line of the output.
+/// One line of `jsonl` output.
 #[derive(Serialize)]
 pub struct JsonRecord<'a> {
     cmd: &'static str,
-    /// Missing for database 0.
+    /// The database number, omitted for database 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
-    /// Missing for strings.
+    /// The name of the value's type, omitted for strings.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     value_type: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,7 +74,7 @@ impl<'a> JsonRecord<'a> {
         JsonRecord { value, value_base64, ..set }
     }
 
-    /// The creation of a large collection whose elements no longer exist.
+    /// Builds a `Set` record with no value, for a large collection whose elements no longer exist.
     pub fn set_without_value(
         key: &'a [u8],
         (tag, prefix): (ValueTag, &[u8]),
@@ -85,7 +87,8 @@ impl<'a> JsonRecord<'a> {
         }
     }
 
-    /// A record of a key that keeps its value, with another deadline or none.
+    /// Builds a `Deadline` record, which changes or clears a key's expiry without changing its
+    /// value.
     pub fn deadline(
         key: &'a [u8],
         tag: ValueTag,
@@ -117,7 +120,7 @@ pub fn write(database: u64, record: &Record, line: &mut Vec<u8>) {
     serde_json::to_writer(line, &json).expect("a record is always JSON");
 }
 
-/// The `value` of an `Index`.
+/// A search index definition, as it appears in the `value` field of an `Index` line.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct JsonIndex {
@@ -158,7 +161,7 @@ impl Word {
     }
 }
 
-/// Appends an entry of the catalog as a line, with its newline.
+/// Appends a function library or index definition as one newline-terminated line.
 pub fn write_entry(entry: &Entry, line: &mut Vec<u8>) {
     let written = match entry {
         Entry::Library(code) => {
@@ -178,7 +181,7 @@ pub fn write_entry(entry: &Entry, line: &mut Vec<u8>) {
     line.push(b'\n');
 }
 
-/// A line of the input.
+/// The raw fields of one line of `jsonl` input.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -193,7 +196,7 @@ struct Line {
     expires_at: Option<u64>,
 }
 
-/// Parses a line. `None` if it is blank. The error describes what is wrong.
+/// Parses one `jsonl` line. Returns `None` if it is blank, or an error message if it is invalid.
 pub fn parse(line: &[u8]) -> Result<Option<Item>, String> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
@@ -202,7 +205,8 @@ pub fn parse(line: &[u8]) -> Result<Option<Item>, String> {
         Ok(fields) if !matches!(fields.value, Some(Value::Bool(_) | Value::Number(_))) => {
             fields.item().map(Some)
         }
-        // Lines in the other spelling of KVS1. Its parser also has the better error messages.
+        // Fall back to the KVS1 parser, which accepts the alternative syntax and gives better error
+        // messages.
         _ if !is_extended(line) => match kvs1::parse_line(line) {
             Ok(command) => Ok(Some(Item::Record(0, command.into()))),
             Err(detail) => Err(detail),
@@ -262,7 +266,7 @@ impl Line {
                 };
                 let value = bytes("value", text, self.value_base64)?;
                 let value = value.ok_or("\"value\" is missing")?;
-                // A collection as it is stored may have the deadline of its key.
+                // The stored form of a collection may embed the key's expiry time.
                 let expires_at = types::key_deadline(tag, &value, expires_at);
                 let value = stored(tag, named_type, value)
                     .map_err(|detail| format!("{}: {detail}", named(&key)))?;
@@ -281,7 +285,7 @@ impl Line {
     }
 }
 
-/// A collection as it is stored.
+/// Converts a collection from JSON to its stored encoding.
 fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Vec<u8>, String> {
     let is_collection =
         |value_type: &ValueType| value_type.tag() == tag && *value_type != ValueType::String;
@@ -292,7 +296,8 @@ fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Ve
     types::pack(object).map(|(_, bytes)| bytes).map_err(|defect| invalid(value_type, defect))
 }
 
-/// Validates a value in its stored form. One of an unknown type is accepted as it is.
+/// Validates a value given in its stored encoding. A value of an unknown type is accepted
+/// unchanged.
 fn stored(tag: ValueTag, named: Option<ValueType>, value: Vec<u8>) -> Result<Vec<u8>, String> {
     match (named, ValueType::of(tag, &value)) {
         (Some(named), found) if found != Some(named) => Err(invalid(named, Defect::Malformed)),
@@ -333,7 +338,7 @@ impl From<Command> for Operation {
 mod tests {
     use super::*;
 
-    /// The operation of a line for database 0.
+    /// Parses a line that is expected to contain an operation on database 0.
     fn parse(line: &[u8]) -> Result<Option<Operation>, String> {
         Ok(super::parse(line)?.map(|item| match item {
             Item::Record(0, operation) => operation,

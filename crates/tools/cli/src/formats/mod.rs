@@ -1,13 +1,13 @@
-//! The formats of `import` and `export`, with one record per line.
+//! The line-oriented file formats of `import` and `export`.
 //!
-//! | format | a line | keeps |
+//! | format | each line | preserves |
 //! |---|---|---|
-//! | `jsonl` | `{"cmd":"Set","key":"k","value":"v"}` | everything: any bytes, type, expiry, databases, functions; removes too |
-//! | `tsv` | key TAB value, with `\t` `\n` `\r` `\\` escaped | any bytes; no expiry |
-//! | `lines` | the value; the key is the line's number, from 1 | values without newlines |
+//! | `jsonl` | `{"cmd":"Set","key":"k","value":"v"}` | everything: binary data, types, expiry, databases, functions and deletions |
+//! | `tsv` | key TAB value, with `\t` `\n` `\r` `\\` escaped | binary data, but not expiry |
+//! | `lines` | a value, whose key is the line number, starting at 1 | values without newlines |
 //!
-//! Exporting, importing into an empty store and exporting again gives the same bytes, except for
-//! the order of members of sets. An export always ends with a newline.
+//! The formats round-trip: exporting, importing into an empty store and exporting again produces
+//! identical bytes, except for the order of set members. An export always ends with a newline.
 
 mod collections;
 mod foreign;
@@ -39,9 +39,9 @@ const MARK: &[u8] = "\u{feff}".as_bytes();
 pub enum Format {
     /// One JSON object per line, as printed by `log`; preserves everything.
     Jsonl,
-    /// Key, tab, value; tab, newline, carriage return and backslash as \t \n \r \\; without expiry.
+    /// Tab-separated key and value, with \t \n \r \\ escapes; does not preserve expiry.
     Tsv,
-    /// One value per line, the key is the line number; without expiry.
+    /// One value per line, with the line number as its key; does not preserve expiry.
     Lines,
 }
 
@@ -49,7 +49,7 @@ pub enum Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
     Records(Format),
-    /// An RDB file, with this format if the data needs it.
+    /// An RDB file. Holds the newest RDB version that may be used if the data requires it.
     Rdb(rdb::Format),
 }
 
@@ -86,7 +86,7 @@ impl ValueEnum for ExportFormat {
 }
 
 impl ExportFormat {
-    /// The format for a file name. Fails as [`Format::of`].
+    /// Infers the export format from a file name. Fails in the same cases as [`Format::of`].
     pub fn of(place: &Place) -> std::result::Result<ExportFormat, Failure> {
         match place {
             Place::File(path)
@@ -99,30 +99,30 @@ impl ExportFormat {
     }
 }
 
-/// What a format cannot represent.
+/// The part of a record that is lost when it is written in a given format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeftOut {
-    /// The key, which is not the line number.
+    /// The key is lost because it differs from the line number.
     Key,
-    /// The time of expiry.
+    /// The key's expiry time is lost.
     Expiry,
 }
 
-/// What a line has.
+/// The parsed content of one input line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// An operation, and the number of its database.
+    /// A database number and the write to apply to that database.
     Record(u64, Operation),
     Catalog(catalog::Entry),
 }
 
-/// An operation from a line of a file or a record of a backup.
+/// A write to a single key, read from an input file or a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     Set {
         key: Vec<u8>,
         value: Vec<u8>,
-        /// The number of the value's type.
+        /// The tag that identifies the value's type.
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
     },
@@ -132,7 +132,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Sets a string that does not expire.
+    /// Creates an operation that sets `key` to a string with no expiry.
     pub fn set(key: Vec<u8>, value: Vec<u8>) -> Operation {
         Operation::Set { key, value, tag: ValueTag::PLAIN, expires_at: None }
     }
@@ -143,7 +143,7 @@ impl Operation {
         }
     }
 
-    /// The new value; empty for a removal.
+    /// Returns the value to be written, or an empty slice for a removal.
     pub fn value(&self) -> &[u8] {
         match self {
             Operation::Set { value, .. } => value,
@@ -153,9 +153,9 @@ impl Operation {
 }
 
 impl Format {
-    /// The format for a file name. There is no default: the wrong format would lose data of an
-    /// export, or import wrong records. Fails with [`Exit::Usage`].
-    /// [`Exit::Usage`] says how to name one.
+    /// Infers the format from a file name. There is deliberately no fallback, because a wrong guess
+    /// would lose data on export or create bogus records on import. Fails with [`Exit::Usage`] if
+    /// the extension is unknown.
     pub fn of(place: &Place) -> std::result::Result<Format, Failure> {
         Format::of_extension(place).ok_or_else(|| {
             let text = "unknown format: use a file name that ends in .jsonl, .tsv or .txt, or the option --format";
@@ -174,7 +174,8 @@ impl Format {
         }
     }
 
-    /// What the format cannot represent of a record on line `number`.
+    /// Returns the part of `record` that would be lost by writing it as line `number` in this
+    /// format.
     pub fn leaves_out(self, record: &Record, number: u64) -> Option<LeftOut> {
         match self {
             Format::Lines if record.key != number.to_string().as_bytes() => Some(LeftOut::Key),
@@ -187,7 +188,7 @@ impl Format {
     pub fn without_mark(self, line: &[u8]) -> &[u8] {
         match self {
             Format::Jsonl | Format::Tsv => line.strip_prefix(MARK).unwrap_or(line),
-            // In this format, all bytes belong to the value.
+            // The `lines` format treats every byte as part of the value, even a byte order mark.
             Format::Lines => line,
         }
     }
@@ -199,8 +200,8 @@ impl Format {
         }
     }
 
-    /// Parses line `number`, without its newline. `None` if it is blank. The error describes what
-    /// is wrong.
+    /// Parses line `number`, given without its newline. Returns `None` for a blank `jsonl` line, or
+    /// an error message if the line is invalid.
     pub fn parse(self, line: &[u8], number: u64) -> Result<Option<Item>, String> {
         match self {
             Format::Jsonl => jsonl::parse(line),
@@ -209,8 +210,8 @@ impl Format {
         }
     }
 
-    /// Appends `record` as a line. Only `jsonl` has the database. The error says why the format cannot
-    /// represent the record.
+    /// Appends `record` as one line. Only `jsonl` includes the database number. Returns an error
+    /// message if the format cannot represent the record.
     pub fn write(self, database: u64, record: &Record, line: &mut Vec<u8>) -> Result<(), String> {
         if let (Format::Tsv | Format::Lines, Some(name)) =
             (self, type_name(record.tag, &record.value))

@@ -4,12 +4,13 @@
 use super::Operation;
 use crate::store::Record;
 
-/// Escapes and their bytes.
+/// Each byte that must be escaped, paired with the character that follows the backslash.
 const ESCAPES: [(u8, u8); 4] = [(b'\t', b't'), (b'\n', b'n'), (b'\r', b'r'), (b'\\', b'\\')];
 
 /// Parses a line. Fails if it does not have exactly one tab, or has an unknown escape.
 pub fn parse(line: &[u8]) -> Result<Operation, String> {
-    // A line end of Windows. A carriage return in a value is written as \r.
+    // Accept Windows line endings. This is unambiguous, because a carriage return inside a value is
+    // escaped as `\r`.
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let mut fields = line.split(|byte| *byte == b'\t');
     let (Some(key), Some(value), None) = (fields.next(), fields.next(), fields.next()) else {
@@ -26,7 +27,7 @@ pub fn write(record: &Record, line: &mut Vec<u8>) {
     escape(&record.value, line);
 }
 
-/// Appends `bytes` with escapes.
+/// Appends `bytes` to `line`, escaping tabs, line breaks and backslashes.
 pub fn escape(bytes: &[u8], line: &mut Vec<u8>) {
     for byte in bytes {
         match ESCAPES.iter().find(|(plain, _)| plain == byte) {

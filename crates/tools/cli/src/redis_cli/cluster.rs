@@ -1,4 +1,5 @@
-//! `--cluster call`, `check`, `create` and `info`. Other subcommands name the program that does their work here.
+//! Implements `redis-cli --cluster` with the subcommands `call`, `check`, `create` and `info`. All
+//! others fail with a pointer to `aryavarth cluster`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -31,14 +32,14 @@ Subcommands of --cluster:
 Nodes of Aryavarth place slots and replicas by themselves: see `aryavarth cluster --help`.
 ";
 
-/// A node, as `CLUSTER NODES` lists it.
+/// One node, parsed from a line of `CLUSTER NODES`.
 struct Node {
     id: String,
     place: NodeAddress,
     is_replica: bool,
-    /// The id of the leader of a replica.
+    /// If this node is a replica, the id of its leader.
     leader: String,
-    /// First and last slot of each range.
+    /// The node's slots, as inclusive `(first, last)` ranges.
     ranges: Vec<(usize, usize)>,
 }
 
@@ -49,7 +50,8 @@ impl Node {
             return None;
         };
         let (host, port) = address.split('@').next()?.rsplit_once(':')?;
-        // A node that does not know its own address leaves it out.
+        // A node that does not know its own address reports an empty host, so use the host that was
+        // queried.
         let host = if host.is_empty() { asked.host.clone() } else { host.to_owned() };
         let ranges = ranges.iter().filter(|range| !range.starts_with('[')).filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -75,7 +77,7 @@ impl Node {
     }
 }
 
-/// The nodes that one node lists, compared with the lists of all others.
+/// One node's view of the cluster, and whether all other nodes agree with it.
 struct Survey {
     nodes: Vec<Node>,
     all_agree: bool,
@@ -92,7 +94,9 @@ impl Survey {
         Ok(Survey { nodes: listed, all_agree, covers_all_slots: here.len() == SLOTS })
     }
 
-    /// A new cluster spreads its leaders, and its nodes learn of each handover at different times.
+    /// Polls until all nodes agree on the slot assignment, or the attempts run out. Waiting is
+    /// necessary because a new cluster rebalances its leaders, and nodes learn of each transfer at
+    /// different times.
     fn once_agreed(endpoint: &Endpoint) -> Result<Survey> {
         for _ in 1..CHECKS {
             let survey = Survey::of(endpoint, nodes(endpoint)?)?;
@@ -107,7 +111,8 @@ impl Survey {
 
 fn leaders_by_slot(nodes: &[Node]) -> BTreeMap<usize, Rc<str>> {
     let ranges = nodes.iter().flat_map(|node| node.ranges.iter().map(move |range| (node, range)));
-    // Unlike `collect`, this does not gather the slots of overlapping ranges first.
+    // Insert incrementally, because `collect` would first buffer every slot of every range, even if
+    // the ranges overlap.
     let mut leaders = BTreeMap::new();
     for (node, (first, last)) in ranges {
         let id: Rc<str> = Rc::from(node.id.as_str());
@@ -116,7 +121,7 @@ fn leaders_by_slot(nodes: &[Node]) -> BTreeMap<usize, Rc<str>> {
     leaders
 }
 
-/// Runs a subcommand.
+/// Runs the `--cluster` subcommand named by the first element of `words`.
 pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result<()> {
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let is_option = |word: &str| word.starts_with("--cluster-");
@@ -125,7 +130,8 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
         return output.bytes(HELP.as_bytes());
     }
     if name == "create" {
-        // Other words are options and their values, such as `--cluster-replicas 1`.
+        // Arguments without a colon are options and their values, such as `--cluster-replicas 1`,
+        // and are ignored.
         let addresses = words.iter().filter(|word| word.contains(':')).map(|word| {
             let address = Address::parse(word);
             let address = address.map_err(|_| failure(format!("[ERR] {word} is not HOST:PORT")))?;
@@ -206,14 +212,15 @@ fn call<'a>(
     Ok(())
 }
 
-/// Connects as a cluster client, so that a node that forwards answers only for its own keys.
+/// Connects as a cluster-aware client, so that the node answers only for its own keys instead of
+/// forwarding.
 fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<Link> {
     let mut link = endpoint.at(&node.place).connect()?;
     link.declare_cluster_support()?;
     Ok(link)
 }
 
-/// Prints the leaders with their keys, and returns the number of keys.
+/// Prints the key, slot and replica counts of each leader, followed by the totals.
 fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
     let mut keys = 0;
     let mut leaders = 0;
@@ -237,8 +244,8 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
     output.line(&format!("{:.2} keys per slot on average.", keys as f64 / SLOTS as f64))
 }
 
-/// Prints the nodes, and fails if a slot has no leader or nodes disagree about the leaders. Scripts
-/// search for the verdicts, so those are the lines of `redis-cli`.
+/// Prints the nodes, and fails if a slot has no leader or the nodes disagree about the leaders. The
+/// result lines match those of `redis-cli`, because scripts search for them.
 fn check(endpoint: &Endpoint, survey: &Survey, output: &mut Output) -> Result<()> {
     let nodes = &survey.nodes;
     info(endpoint, nodes, output)?;

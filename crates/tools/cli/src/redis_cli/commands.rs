@@ -1,4 +1,4 @@
-//! Commands from the arguments, from standard input, and of `--eval`.
+//! Runs commands given as arguments, on standard input, or as a script with `--eval`.
 
 use std::io::Read;
 use std::path::Path;
@@ -18,7 +18,7 @@ pub fn batch<'a>(options: &Options, output: &'a mut Output) -> Batch<'a> {
     }
 }
 
-/// Sends the command of the arguments as often as `-r` says.
+/// Sends the command given on the command line, as many times as `-r` requests.
 pub fn one(options: &Options, words: &[Vec<u8>], output: &mut Output) -> Result<()> {
     let mut words = words.to_vec();
     match &options.from_input {

@@ -1,4 +1,4 @@
-//! `--cluster create`: the first node founds a cluster, and the others join it.
+//! `--cluster create`: bootstraps a cluster on the first node and makes the others join it.
 
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use crate::failure::Result;
 use crate::output::Output;
 use crate::remote::{Effect, Endpoint};
 
-/// Delay between two checks whether the nodes have their replicas.
+/// Polling interval while waiting for a new cluster to settle.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
-/// Number of checks before the command fails: two minutes.
+/// Maximum number of polls before giving up, which amounts to two minutes.
 pub(super) const CHECKS: usize = 600;
-/// Checks in a row without a change of the topology or of a leader, so that no split follows.
+/// Number of consecutive polls without a topology or leader change after which no further shard
+/// split is expected.
 const STABLE_CHECKS: usize = 5;
 
-/// Creates a cluster of `nodes`, and waits until they have their replicas.
+/// Creates a cluster from `nodes`, and waits until all replicas are in place.
 pub(super) fn create(nodes: &[Endpoint], output: &mut Output) -> Result<()> {
     let Some((first, others)) = nodes.split_first() else {
         return Err(failure("[ERR] --cluster create needs at least one HOST:PORT"));
@@ -83,7 +84,7 @@ fn text(reply: &Value) -> String {
     }
 }
 
-/// The error for a server without cluster support.
+/// Builds the error for a server that is running without cluster support.
 pub(super) fn no_node(server: &Endpoint) -> crate::failure::Failure {
     failure(format!("[ERR] Node {} runs without cluster support.", server.address))
 }

@@ -1,4 +1,4 @@
-//! `--scan`, and the largest or most used keys: `--bigkeys`, `--memkeys`, `--hotkeys`.
+//! The modes that scan the whole keyspace: `--scan`, `--bigkeys`, `--memkeys` and `--hotkeys`.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use crate::remote::{Effect, Link};
 use crate::repl::Form;
 use crate::repl::words::quoted;
 
-/// Number of `SCAN` commands between two pauses of `-i`.
+/// Number of `SCAN` commands between the pauses requested with `-i`.
 const STEPS_BETWEEN_PAUSES: u64 = 100;
 /// Number of keys that `--hotkeys` prints.
 const HOT_KEYS: usize = 16;
 
-/// What is measured of each key.
+/// The metric by which keys are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
     Elements,
     Memory,
-    /// The access frequency of the policies `allkeys-lfu` and `volatile-lfu`.
+    /// Access frequency, as tracked by the `allkeys-lfu` and `volatile-lfu` eviction policies.
     Uses,
 }
 
@@ -43,7 +43,7 @@ pub fn list(options: &Options, output: &mut Output) -> Result<()> {
     })
 }
 
-/// Calls `visit` with the keys of each `SCAN`.
+/// Scans the whole keyspace, calling `visit` with the keys of each `SCAN` reply.
 fn each_page(
     link: &mut Link,
     options: &Options,
@@ -100,7 +100,7 @@ fn pipeline(link: &mut Link, commands: &[Command]) -> Result<Vec<Value>> {
     commands.iter().map(|_| link.reply(Effect::Reads)).collect()
 }
 
-/// The keys of one type.
+/// Running totals for the keys of one type.
 #[derive(Default)]
 struct Sample {
     keys: u64,
@@ -108,7 +108,8 @@ struct Sample {
     largest: Option<(u64, String)>,
 }
 
-/// Prints the largest key of each type, and a summary; or the keys that are used most.
+/// Prints the largest key of each type and a summary or, for `--hotkeys`, the most frequently
+/// accessed keys.
 pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let Value::Integer(all) = checked(link.try_ask(&cmd("DBSIZE"), Effect::Reads)?)? else {
@@ -133,7 +134,7 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
             Value::Simple(name) => ValueType::named(name.as_bytes()).map(ValueType::info),
             _ => None,
         });
-        // A key that was deleted meanwhile has no type.
+        // Skip keys without a known type, such as those deleted since the scan.
         let known: Vec<_> =
             keys.iter().zip(known).filter_map(|(key, kind)| Some((key, kind?))).collect();
         let sizes = known.iter().map(|(key, info)| match (measure, info.length) {

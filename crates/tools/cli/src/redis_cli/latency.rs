@@ -1,4 +1,4 @@
-//! `--latency`: the time of `PING`, in milliseconds.
+//! `--latency`: measures the round-trip time of `PING` in milliseconds.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::repl::Form;
 
 /// Time between two samples.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Duration of a measurement that is not printed to a terminal.
+/// Default duration of the single measurement taken when the output is not a terminal.
 const ONCE: Duration = Duration::from_secs(1);
-/// Duration of each measurement of `--latency-history`.
+/// Default duration of each measurement window for `--latency-history`.
 const HISTORY: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ impl Samples {
     }
 }
 
-/// Measures until it is interrupted, or once for `-i` seconds if the output is no terminal.
+/// Measures latency until interrupted or, if the output is not a terminal, once for `-i` seconds.
 #[expect(clippy::disallowed_methods, reason = "measures a server, which is no part of the store")]
 pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
@@ -64,7 +64,7 @@ pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<
         samples.add(sent.elapsed().as_millis());
         let elapsed = began.elapsed();
         if is_live {
-            // Writes the line again.
+            // Clear and redraw the current terminal line.
             output.bytes(format!("\x1b[0G\x1b[2K{}", samples.shown(&options.form)).as_bytes())?;
         }
         if elapsed >= range && (has_history || !is_live) {

@@ -1,4 +1,5 @@
-//! `redis-cli`: this program under the name that scripts, health checks and people know.
+//! Emulates `redis-cli` when the program is invoked under that name, so that existing scripts and
+//! health checks keep working.
 //!
 //! ```text
 //! options ─▶ a mode: command, lines of standard input, prompt, scan, pipe, stat, latency, rdb, cluster
@@ -7,8 +8,9 @@
 //! ```
 //!
 //! Invariants:
-//! - The exit code is that of `redis-cli`: 0 also after an error reply, unless `-e` is given.
-//! - Errors of the connection go to standard error, with the text that scripts search for.
+//! - Exit codes match those of `redis-cli`. In particular, an error reply still exits with 0 unless
+//!   `-e` is given.
+//! - Connection errors go to standard error, using the wording that scripts search for.
 
 mod cluster;
 mod commands;
@@ -40,13 +42,13 @@ use crate::repl::{self, Form, OnError, OnMoved};
 pub use options::PASSWORD_VARIABLES;
 use options::{Mode, Options};
 
-/// Whether the program was started as `redis-cli` or `valkey-cli`.
+/// Returns whether the program was invoked as `redis-cli` or `valkey-cli`.
 pub fn is_name(program: &OsStr) -> bool {
     let name = Path::new(program).file_name().unwrap_or_default();
     name == "redis-cli" || name == "valkey-cli"
 }
 
-/// Runs the program with the arguments after its name.
+/// Runs the `redis-cli` emulation. `arguments` excludes the program name.
 pub fn run(arguments: Vec<OsString>) -> ExitCode {
     let mut output = Output::new(Style::Text);
     let result = Options::read(arguments).and_then(|options| match options {
@@ -64,7 +66,8 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Runs a tool such as `--scan` for `aryavarth cli`, with the connection of that command.
+/// Runs a tool such as `--scan` on behalf of `aryavarth cli`, using that command's connection
+/// settings.
 pub fn run_tool(cli: &Cli, endpoint: Endpoint, form: Form, output: &mut Output) -> Result<()> {
     let Some(tool) = Options::read([&cli.tool.0[..], &cli.command].concat())? else {
         return output.bytes(help::USAGE.as_bytes());
@@ -94,7 +97,7 @@ fn run_mode(options: &Options, output: &mut Output) -> Result<()> {
     }
 }
 
-/// The prompt of `aryavarth cli`.
+/// Opens the same interactive prompt as `aryavarth cli`.
 fn prompt(options: &Options, output: &mut Output) -> Result<()> {
     let form = match options.form {
         Form::Formatted => Form::Formatted,
@@ -104,7 +107,7 @@ fn prompt(options: &Options, output: &mut Output) -> Result<()> {
     repl::prompt::run(&options.endpoint, form, output)
 }
 
-/// An error with the exit code of `redis-cli`.
+/// Builds an error with exit code 1, as `redis-cli` would return.
 fn failure(text: impl Into<String>) -> Failure {
     Failure::new(Exit::NotFound, text)
 }

@@ -1,4 +1,4 @@
-//! The options of `redis-cli`. They end at the first word that is no option: the command begins there.
+//! Parses the options of `redis-cli`. The first argument that is not an option starts the command.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
@@ -16,12 +16,13 @@ use crate::failure::Result;
 use crate::remote::{Dialect, Endpoint, Protocol};
 use crate::repl::{Form, OnError, OnMoved};
 
-/// The environment variables with the password. The first one that is set counts.
+/// Environment variables that may hold the password, in order of precedence.
 pub const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
-/// Timeout for a connection: the operating system gives up earlier. Replies have no timeout.
+/// Default connect timeout, long enough that the operating system gives up first. Replies have no
+/// timeout.
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Options of `redis-cli` that do not exist here.
+/// Options of the real `redis-cli` that this emulation does not support.
 const MISSING: [&str; 6] = [
     "--intrinsic-latency",
     "--latency-dist",
@@ -31,10 +32,10 @@ const MISSING: [&str; 6] = [
     "--test_hint",
 ];
 
-/// What the program does.
+/// The mode of operation selected by the `redis-cli` options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Sends a command. Without one, reads commands from standard input.
+    /// Send the given command or, if it is empty, read commands from standard input.
     Command(Vec<Vec<u8>>),
     Version,
     Eval {
@@ -56,11 +57,11 @@ pub enum Mode {
     Cluster(Vec<OsString>),
 }
 
-/// The argument of a command that is read from standard input.
+/// Selects which command argument is read from standard input (`-x` or `-X`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromInput {
     Last,
-    /// The argument with this text.
+    /// Replace the argument that equals this placeholder.
     Tagged(Vec<u8>),
 }
 
@@ -76,20 +77,20 @@ pub struct Options {
     pub on_error: OnError,
     pub pattern: Option<Vec<u8>>,
     pub count: u64,
-    /// Time without a reply after which `--pipe` fails; zero for none.
+    /// How long `--pipe` waits without a reply before failing. Zero disables the timeout.
     pub pipe_timeout: Duration,
-    /// Number of elements that `--memkeys` samples of a collection.
+    /// Number of elements that `--memkeys` samples from each collection.
     pub memory_samples: Option<u64>,
 }
 
 impl Options {
-    /// Parses the arguments. `None` if help is wanted.
+    /// Parses the arguments. Returns `None` if the user asked for help.
     pub fn read(arguments: Vec<OsString>) -> Result<Option<Options>> {
         Reader::new(arguments).read()
     }
 }
 
-/// Where the parser is, and what it has found.
+/// Parser state: the remaining arguments and the options collected so far.
 struct Reader {
     words: std::collections::VecDeque<OsString>,
     options: Options,
@@ -181,7 +182,8 @@ impl Reader {
             "--quoted-input" => self.is_quoted = true,
             "--no-auth-warning" => self.has_warning = false,
             "--askpass" => self.asks_for_password = true,
-            // All addresses of a host are tried.
+            // Accepted but ignored. `-4` and `-6` are unnecessary, because all of a host's
+            // addresses are tried.
             "--verbose" | "-4" | "-6" => {}
             "--scan" => options.mode = Mode::Scan,
             "--bigkeys" => options.mode = Mode::Largest(Measure::Elements),
@@ -209,7 +211,7 @@ impl Reader {
         match option.to_str().unwrap_or_default() {
             "-h" => self.address.host = text(option, &value)?,
             "-p" => self.address.port = number(option, &value)?,
-            // A host that is a path is a Unix socket.
+            // A Unix socket is represented as a host that is an absolute path.
             "-s" => self.address.host = socket(&value)?,
             "-t" => {
                 let timeout = Some(seconds(option, &value)?).filter(|time| !time.is_zero());
@@ -249,7 +251,7 @@ impl Reader {
             "--cert" => self.tls.certificate = Some(value.into()),
             "--key" => self.tls.key = Some(value.into()),
             "--sni" => self.tls.server_name = Some(text(option, &value)?),
-            // All ciphers are secure.
+            // Cipher options are ignored, because all supported ciphers are secure.
             "--tls-ciphers" | "--tls-ciphersuites" => {}
             _ => return Err(unrecognized(option)),
         }
@@ -260,13 +262,14 @@ impl Reader {
         self.words.pop_front().ok_or_else(|| unrecognized(option))
     }
 
-    /// Earlier options stay in force for the parts that the URL lacks.
+    /// Applies the URL given with `-u`. Components that it omits keep the values from earlier
+    /// options.
     fn url(&mut self, url: &[u8]) -> Result<()> {
         let url = Url::parse(url).map_err(failure)?;
         self.tls.is_on |= url.wants_tls;
         self.user = url.user.or(self.user.take());
         self.password = url.password.or(self.password.take());
-        // As in the original, a socket overrides the host.
+        // As in the real `redis-cli`, a Unix socket takes precedence over the URL's host.
         if let Some(host) = url.host.filter(|_| !self.address.host.starts_with('/')) {
             self.address.host = host;
         }
@@ -333,7 +336,7 @@ fn seconds(option: &OsStr, value: &OsStr) -> Result<Duration> {
     Duration::try_from_secs_f64(number(option, value)?).map_err(|_| unrecognized(option))
 }
 
-/// The absolute path of a Unix socket.
+/// Converts a Unix socket path to an absolute path.
 fn socket(path: &OsStr) -> Result<String> {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
     path.into_os_string()
@@ -341,7 +344,7 @@ fn socket(path: &OsStr) -> Result<String> {
         .map_err(|path| failure(format!("Invalid path of a socket: {}", path.to_string_lossy())))
 }
 
-/// The bytes of a quoted argument.
+/// Decodes an argument written as a quoted string.
 fn unquote(word: &[u8]) -> Result<Vec<u8>> {
     let mut words = Vec::new();
     let split = aryavarth_resp::split_inline(word, |word| words.push(word.to_vec()));

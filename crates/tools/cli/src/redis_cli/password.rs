@@ -1,8 +1,9 @@
-//! `--askpass`
+//! The password prompt for `--askpass`.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Reads a password from the terminal without showing it, or else a line of standard input.
+/// Reads a password from the terminal without echoing it, or reads one line if standard input is
+/// not a terminal.
 pub fn ask() -> io::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
         let _ = write!(io::stderr(), "Please input password: ");

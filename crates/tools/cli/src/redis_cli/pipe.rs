@@ -1,6 +1,6 @@
-//! `--pipe`: sends standard input to the server as it is, and counts the replies.
+//! `--pipe`: sends standard input to the server verbatim and counts the replies.
 //!
-//! Replies are read while data is sent, so neither side has to wait for the other.
+//! Replies are read while input is still being sent, so that neither side blocks on the other.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -18,22 +18,22 @@ use crate::failure::{Failure, Result};
 use crate::output::Output;
 use crate::remote::{Effect, Link};
 
-/// Number of bytes that are read at once.
+/// Maximum number of bytes read from standard input at a time.
 const CHUNK: usize = 64 << 10;
-/// Time between two checks whether replies have stopped.
+/// How often to check whether the server has stopped replying.
 const TICK: Duration = Duration::from_millis(100);
 
-/// What a transfer can go on with.
+/// The event that ended a wait for I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ready {
     /// More input was read.
     Input,
-    /// The connection, in either direction.
+    /// The connection is ready for reading or writing.
     Connection,
     Nothing,
 }
 
-/// How much the connection has taken.
+/// Whether the socket accepted all pending data or only part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sent {
     All,
@@ -42,7 +42,7 @@ enum Sent {
 
 struct Transfer {
     link: Link,
-    /// Bytes of the input that the connection has not taken yet.
+    /// Input bytes that have not yet been written to the socket.
     unsent: Vec<u8>,
     sent: Sent,
     has_read_all: bool,
@@ -50,7 +50,7 @@ struct Transfer {
     replies: u64,
 }
 
-/// Transfers everything. Fails if there was an error reply.
+/// Sends all of standard input and waits for the replies. Fails if any reply was an error.
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let prepared = link.connection().get_ref().set_nonblocking();
@@ -63,7 +63,7 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
         errors: 0,
         replies: 0,
     };
-    // A reply that no server sends by itself marks the end.
+    // A random marker is echoed after the last command, so that the final reply can be recognized.
     let mark = format!("{:032x}", fastrand::u128(..)).into_bytes();
     let mut is_announced = false;
     let mut silence = Duration::ZERO;
@@ -108,12 +108,13 @@ impl Transfer {
         }
     }
 
-    /// Sends as much as the connection takes now.
+    /// Writes as much pending data as possible without blocking.
     fn send(&mut self) -> Result<()> {
         let stream = self.link.connection().get_mut();
         let sent = loop {
             if self.unsent.is_empty() {
-                // With TLS, a part may be encrypted and not sent.
+                // Flush, because the TLS layer may still hold encrypted data that has not been
+                // sent.
                 break stream.flush();
             }
             match stream.write(&self.unsent) {
@@ -134,7 +135,8 @@ impl Transfer {
         self.has_read_all && self.unsent.is_empty() && self.sent == Sent::All
     }
 
-    /// Waits until there is something to do. Reads the next input, if the connection has taken all before.
+    /// Waits for the socket or standard input to become ready. More input is read only after all
+    /// earlier input has been sent.
     fn wait(&mut self, mark: &[u8]) -> Result<Ready> {
         let failed = |error: Errno| failure(format!("Error: {}", io::Error::from(error)));
         let input = io::stdin();
@@ -160,7 +162,8 @@ impl Transfer {
         self.unsent.truncate(*read.as_ref().unwrap_or(&0));
         if read.map_err(failed)? == 0 {
             self.has_read_all = true;
-            // Ends a last line without a newline, which would swallow the mark.
+            // Terminate the last input line in case it lacks a newline. Otherwise it would absorb
+            // the `ECHO` of the end marker.
             self.unsent.extend_from_slice(b"\r\n");
             cmd("ECHO").arg(mark).pack_into(&mut self.unsent);
         }

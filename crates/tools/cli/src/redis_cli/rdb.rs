@@ -1,5 +1,5 @@
-//! `--rdb` and `--functions-rdb`: an RDB file from the server. `--replica`: the file is dropped, and
-//! the commands after it are printed.
+//! The modes that act as a replica. `--rdb` and `--functions-rdb` save the server's RDB file, while
+//! `--replica` discards it and prints the commands that follow.
 
 use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::output::Output;
 use crate::remote::{Dialect, Effect, Link};
 use crate::repl::Form;
 
-/// Length of the mark at the end of a file of unknown length.
+/// Length in bytes of the marker that terminates an RDB transfer of unknown size.
 const MARK_LENGTH: usize = 40;
 
 /// Saves an RDB file, or writes it to standard output if the path is `-`.
@@ -61,7 +61,7 @@ pub fn follow(options: &Options, output: &mut Output) -> Result<()> {
     }
 }
 
-/// Whether the server understands an announcement of a replica.
+/// Sends `REPLCONF name value`, and returns whether the server accepted it.
 fn announce(link: &mut Link, name: &str, value: &str) -> Result<bool> {
     complain(&format!("sending REPLCONF {name} {value}"));
     let reply = link.try_ask(&cmd("REPLCONF").arg(name).arg(value), Effect::Reads)?;
@@ -98,7 +98,7 @@ fn copy(link: &mut Link, end: RdbLength, target: &mut impl Write) -> Result<u64>
         }
         RdbLength::Until(mark) => mark,
     };
-    // The last bytes are held back, as they may be the mark.
+    // Hold back the trailing bytes of each read, because they may be part of the end marker.
     let mut held = Vec::new();
     let mut written = 0;
     loop {

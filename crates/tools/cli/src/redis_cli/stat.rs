@@ -1,4 +1,4 @@
-//! `--stat`: a line of statistics each second.
+//! `--stat`: prints a line of server statistics every second.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::remote::Effect;
 const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -
 keys       mem      clients blocked requests            connections          ";
-/// Number of lines between two headers.
+/// The header is repeated after this many lines.
 const LINES: u64 = 20;
 
-/// Prints a line each second, or at the interval of `-i`.
+/// Prints a line of statistics every second, or at the interval given with `-i`.
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let interval =
@@ -62,7 +62,7 @@ fn line(info: &Info, before: &mut Option<u64>) -> String {
     )
 }
 
-/// A number of bytes as `redis-cli` prints it: `1.02M`.
+/// Formats a byte count the way `redis-cli` does, for example as `1.02M`.
 fn size(bytes: u64) -> String {
     let units = [(1_u64 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     let unit = units.into_iter().find(|(size, _)| bytes >= *size);

@@ -1,4 +1,5 @@
-//! TLS as `redis-cli` has it: the chain of certificates is verified, the name in the certificate is not.
+//! TLS configuration that matches `redis-cli`: the certificate chain is verified, but the host name
+//! is not.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::{failure, files};
 use crate::failure::Result;
 use crate::remote::certificates;
 
-/// The options that begin a connection with TLS.
+/// The TLS options from the `redis-cli` command line.
 #[derive(Default)]
 pub struct Options {
     pub is_on: bool,
@@ -27,7 +28,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The configuration of connections. `None` without `--tls`.
+    /// Builds the TLS client configuration, or returns `None` if `--tls` was not given.
     pub fn config(&self) -> Result<Option<Tls>> {
         if !self.is_on {
             return Ok(None);
@@ -61,10 +62,10 @@ impl Options {
     }
 }
 
-/// Accepts any name in a certificate.
+/// A certificate verifier that skips host name verification.
 #[derive(Debug)]
 struct Verifier {
-    /// Verifies who signed the certificate. `None` accepts any certificate.
+    /// Verifies the certificate chain. If `None`, any certificate is accepted.
     chain: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }
@@ -80,7 +81,8 @@ impl ServerCertVerifier for Verifier {
     ) -> std::result::Result<ServerCertVerified, Error> {
         let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
         match chain.verify_server_cert(certificate, intermediates, name, stapled, now) {
-            // The name is compared after the chain has been verified.
+            // A name mismatch can be ignored here, because the name is only checked after the chain
+            // has been verified.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

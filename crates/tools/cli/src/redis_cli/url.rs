@@ -1,9 +1,10 @@
-//! The URL of `redis-cli -u`: `redis[s]://[[user:]password@][host[:port]][/database]`.
+//! Parses the URL given to `redis-cli -u`: `redis[s]://[[user:]password@][host[:port]][/database]`.
 //!
-//! Client libraries take a single word before the `@` for a user, and so does `Address`. Here it is the
-//! password, in which only `%` and `@` are special.
+//! This needs its own parser. Client libraries and `Address` treat a single value before the `@` as
+//! a user name, whereas `redis-cli` treats it as the password, in which only `%` and `@` are
+//! special.
 
-/// The parts that a URL has.
+/// The components of a `redis-cli` URL.
 #[derive(Default)]
 pub struct Url {
     pub wants_tls: bool,
@@ -15,7 +16,7 @@ pub struct Url {
 }
 
 impl Url {
-    /// The error does not contain `text`, which may have a password.
+    /// Parses a URL. Errors never quote `text`, because it may contain a password.
     pub fn parse(text: &[u8]) -> Result<Url, &'static str> {
         let scheme =
             split(text, b':').and_then(|(scheme, rest)| Some((scheme, rest.strip_prefix(b"//")?)));
@@ -28,7 +29,8 @@ impl Url {
         let mut url = Url { wants_tls, ..Url::default() };
         if let Some(at) = rest.iter().rposition(|byte| *byte == b'@') {
             let (user, password) = split(&rest[..at], b':').unwrap_or((b"", &rest[..at]));
-            // The original sends an empty user, which no server knows.
+            // Treat an empty user name as absent. The real `redis-cli` sends it, but no server has
+            // such a user.
             url.user = Some(lossy(&decode(user)?)).filter(|user| !user.is_empty());
             url.password = Some(decode(password)?);
             rest = &rest[at + 1..];
@@ -57,7 +59,8 @@ fn lossy(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
-/// The number at the start of a part: 0 without digits, and `None` if the part is empty.
+/// Parses the leading digits of a URL component. Returns 0 if there are none, and `None` if the
+/// component is empty.
 fn leading_number(part: &[u8]) -> Result<Option<u64>, &'static str> {
     match (part.first(), part.iter().take_while(|byte| byte.is_ascii_digit()).count()) {
         (None, _) => Ok(None),

@@ -1,4 +1,4 @@
-//! Reads and adds the libraries of functions and the definitions of indexes of a server.
+//! Reads and adds a server's function libraries and search index definitions.
 
 use std::slice;
 
@@ -15,7 +15,8 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::store::Added;
 
-/// The libraries. Those of a Redis may stand for indexes. Before Redis 7 there are none.
+/// Fetches the server's function libraries. On Redis, some of them may encode index definitions.
+/// Versions before Redis 7 have none.
 pub fn libraries(link: &mut Link) -> Result<Vec<Entry>> {
     let Some(reply) = ask_if_known(link, &dump_functions())? else {
         return Ok(Vec::new());
@@ -26,7 +27,8 @@ pub fn libraries(link: &mut Link) -> Result<Vec<Entry>> {
     })
 }
 
-/// The definitions of the indexes. A Redis shows none.
+/// Fetches the server's search index definitions. The result is empty for Redis, which cannot dump
+/// them.
 pub fn indexes(link: &mut Link) -> Result<Vec<Entry>> {
     let Some(reply) = ask_if_known(link, &cmd("FT._DUMP"))? else { return Ok(Vec::new()) };
     let entry = |value: Value| {
@@ -36,7 +38,8 @@ pub fn indexes(link: &mut Link) -> Result<Vec<Entry>> {
     elements("FT._DUMP", reply, link.name())?.into_iter().map(entry).collect()
 }
 
-/// Adds an entry. A Redis gets an index as a library, as from an RDB file.
+/// Adds a function library or index definition to the server. For Redis, an index is encoded as a
+/// library, as it is in RDB files.
 pub(super) fn add(link: &mut Link, entry: &Entry, if_exists: IfExists) -> Result<Added> {
     let is_conflict = |error: &ErrorReply| match error.reason() {
         ErrorReason::AlreadyExists => if_exists == IfExists::Refuse,
@@ -60,7 +63,8 @@ pub(super) fn add(link: &mut Link, entry: &Entry, if_exists: IfExists) -> Result
     }
 }
 
-/// `None` if the server lacks the command. Any other error may hide entries, so it is a failure.
+/// Sends `command`, and returns `None` if the server does not implement it. Any other error is a
+/// failure, because it could conceal existing catalog entries.
 fn ask_if_known(link: &mut Link, command: &Command) -> Result<Option<Value>> {
     match link.try_ask(command, Effect::Reads)? {
         Value::Error(error) if is_unknown_command(&error) && !has_catalog(link, command) => {
@@ -71,7 +75,8 @@ fn ask_if_known(link: &mut Link, command: &Command) -> Result<Option<Value>> {
     }
 }
 
-/// Whether the server may have entries although it does not know `command`, as after `rename-command`.
+/// Returns whether the server may have catalog entries even though it does not recognize `command`,
+/// for example because of `rename-command`.
 fn has_catalog(link: &mut Link, command: &Command) -> bool {
     if ServerKind::ask(link).is_some_and(|kind| kind != ServerKind::Redis) {
         return true;

@@ -1,4 +1,4 @@
-//! Certificates and keys from files in PEM.
+//! Loads certificates and private keys from PEM files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{Place, Source};
 
-/// The certificate authorities of these files, or those of the operating system if there are none.
+/// Loads the trusted CA certificates from `files`, or from the operating system if `files` is
+/// empty.
 pub fn authorities(files: &[PathBuf]) -> Result<RootCertStore> {
     let mut store = RootCertStore::empty();
     for path in files {
@@ -21,13 +22,13 @@ pub fn authorities(files: &[PathBuf]) -> Result<RootCertStore> {
         }
     }
     if files.is_empty() {
-        // Invalid certificates are skipped, as another one may be sufficient.
+        // Skip invalid system certificates, because the remaining ones may be sufficient.
         store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     Ok(store)
 }
 
-/// The configuration with the client's certificate, if it has one.
+/// Completes the TLS configuration, adding the client certificate if one was given.
 pub fn of_client(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     certificate: Option<&Path>,
@@ -43,7 +44,7 @@ pub fn of_client(
     config.map(Arc::new).map_err(|error| unusable(certificate, &error.to_string()))
 }
 
-/// The content of a file.
+/// Reads an entire file.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     Source::open(&Place::File(path.to_owned()))?.read_value()
 }

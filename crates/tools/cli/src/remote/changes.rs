@@ -1,12 +1,15 @@
-//! Finds out which keys of a server change while they are copied.
+//! Tracks which keys change on a server while they are being copied.
+//!
+//! Broadcast client tracking makes the server push the name of every modified key. Two `PING` round
+//! trips then act as a barrier that flushes all pending notifications.
 //!
 //! ```text
 //!  CLIENT TRACKING ON BCAST ─▶ invalidate [key …] ─▶ the keys to copy again
 //!  PING, PING ─▶ after the second reply, all earlier writes are known
 //! ```
 //!
-//! Redis 5 and users without permission for `CLIENT TRACKING` have only the statistics of commands,
-//! which reveal that something was written, but not what.
+//! On Redis 5, or for users who may not run `CLIENT TRACKING`, the fallback is to compare command
+//! statistics. These reveal that something was written, but not what.
 
 use std::collections::HashSet;
 
@@ -18,39 +21,42 @@ use super::replies::{bytes, refusal};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// The number and the length of changed keys from which on they are [many](Changes::are_many).
+/// The key count and total key length at which the backlog of changed keys counts as
+/// [large](Changes::are_many).
 const MANY_KEYS: usize = 100_000;
 const MANY_BYTES: usize = 16 << 20;
 
-/// Watches a server, or all leaders of a cluster.
+/// Tracks changed keys on a server, or on all leaders of a cluster.
 pub struct Changes {
     leaders: Option<Leaders>,
     pub nodes: Vec<Watched>,
 }
 
-/// One node and its changed keys.
+/// A connection to one tracked node, and the keys that have changed on it.
 pub struct Watched {
     link: Link,
     means: Means,
     keys: HashSet<Vec<u8>>,
     bytes: usize,
-    /// Whether all keys may have changed at once, as after `FLUSHALL`.
+    /// Whether the server has invalidated all keys, as it does after `FLUSHALL`.
     is_flushed: bool,
-    /// A second connection, to read the keys.
+    /// A second connection to the node, used to read the changed keys.
     reader: Option<Link>,
 }
 
 enum Means {
-    /// The server sends the keys.
+    /// The server pushes the names of changed keys through `CLIENT TRACKING`.
     Tracking,
-    /// The names of all commands that write, and how often they had run at the beginning.
+    /// Writes are detected from command statistics. Holds the names of all write commands and their
+    /// initial total call count.
     Statistics { writes: HashSet<String>, calls: u64 },
-    /// The server does not permit any of them.
+    /// Changes cannot be detected, because the server permits neither tracking nor statistics.
     Nothing,
 }
 
 impl Changes {
-    /// Watches the server behind `link`, or the nodes of its cluster, from now on.
+    /// Starts tracking changes on the server that `link` is connected to, or on all leaders of its
+    /// cluster.
     pub fn watch(link: &mut Link) -> Result<Changes> {
         let leaders = Leaders::wait_for(link)?;
         let links = match &leaders {
@@ -63,18 +69,21 @@ impl Changes {
         Ok(Changes { leaders, nodes })
     }
 
-    /// Learns of all writes that were acknowledged before. Fails if some of them cannot be known.
+    /// Receives the notifications for all writes acknowledged before this call. Fails if some of
+    /// the changes cannot be determined.
     pub fn collect(&mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Watched::collect)
     }
 
-    /// Whether so many keys have changed that they should be copied now, to save memory.
+    /// Returns whether so many keys have changed that they should be copied now to limit memory
+    /// use.
     pub fn are_many(&self) -> bool {
         let sum = |size: fn(&Watched) -> usize| self.nodes.iter().map(size).sum::<usize>();
         sum(|node| node.keys.len()) >= MANY_KEYS || sum(|node| node.bytes) >= MANY_BYTES
     }
 
-    /// Fails if shards have moved to other leaders since the beginning: their writes are unknown.
+    /// Fails if any shard has changed leader since tracking began, because writes on the new leader
+    /// may have been missed.
     pub fn check_leaders(&mut self) -> Result<()> {
         let (Some(before), Some(node)) = (&self.leaders, self.nodes.first_mut()) else {
             return Ok(());
@@ -86,12 +95,13 @@ impl Changes {
         Err(Failure::new(Exit::Unreachable, text))
     }
 
-    /// Checks the servers that do not report their changed keys. Fails if they were written to.
+    /// Fails if a node that does not support key tracking has received writes.
     pub fn check_statistics(&mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Watched::check_statistics)
     }
 
-    /// How often commands that write have run. `None` if a node does not report it.
+    /// Returns the total number of write commands executed, or `None` if any node does not report
+    /// it.
     pub fn writes(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
@@ -103,7 +113,7 @@ impl Changes {
         Ok(sum)
     }
 
-    /// The number of keys that have expired. `None` if a node does not report it.
+    /// Returns the total number of expired keys, or `None` if any node does not report it.
     pub fn expired(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
@@ -119,7 +129,7 @@ impl Changes {
 
 impl Watched {
     fn begin(mut link: Link) -> Result<Watched> {
-        // Only version 3 of the protocol has push messages on the same connection.
+        // Switch to RESP3, which is required to receive push messages on the same connection.
         let hello = link.try_ask(&cmd("HELLO").number(3), Effect::Reads)?;
         let track = cmd("CLIENT").arg("TRACKING").arg("ON").arg("BCAST");
         let tracks =
@@ -133,8 +143,8 @@ impl Watched {
         if !matches!(self.means, Means::Tracking) {
             return Ok(());
         }
-        // The server sends the changes at the end of a round of its event loop. Those of the same
-        // round arrive after the first reply.
+        // Ping twice. The server sends invalidations at the end of an event loop iteration, so
+        // those from the same iteration arrive after the first reply.
         for _ in 0..2 {
             let ping = cmd("PING").packed();
             self.link.send(&ping).map_err(|broken| self.link.lost(&broken, Effect::Reads))?;
@@ -167,13 +177,14 @@ impl Watched {
         }
     }
 
-    /// The keys that have changed since the last call.
+    /// Removes and returns the keys that have changed since the last call.
     pub fn take(&mut self) -> Vec<Vec<u8>> {
         self.bytes = 0;
         std::mem::take(&mut self.keys).into_iter().collect()
     }
 
-    /// The connection of [`reader`](Watched::reader), to be returned with `keep_reader`.
+    /// Takes ownership of the [`reader`](Watched::reader) connection. Return it afterwards with
+    /// `keep_reader`.
     pub fn take_reader(&mut self) -> Result<Link> {
         self.reader()?;
         Ok(self.reader.take().expect("it was opened"))
@@ -183,9 +194,9 @@ impl Watched {
         self.reader = Some(link);
     }
 
-    /// A connection to read keys.
+    /// Returns the connection used for reading keys, opening it if necessary.
     pub fn reader(&mut self) -> Result<&mut Link> {
-        // The server may close a connection that was not used for long.
+        // Reconnect if necessary, because the server may have closed an idle connection.
         if self.reader.as_ref().is_none_or(Link::is_closed) {
             self.reader = Some(self.link.again()?);
         }
@@ -228,7 +239,7 @@ impl Means {
     }
 }
 
-/// Adds the names of a command and its subcommands if they write.
+/// Adds the names of a command and its subcommands to `writes` if they have the `write` flag.
 fn note_write(command: &Value, writes: &mut HashSet<String>) {
     let Value::Array(fields) = command else { return };
     let text = |value: &Value| match value {
@@ -245,7 +256,8 @@ fn note_write(command: &Value, writes: &mut HashSet<String>) {
     }
 }
 
-/// How often commands that write have run. `None` if the user may not know.
+/// Returns the total call count of the given write commands, or `None` if the user may not read
+/// command statistics.
 fn write_calls(link: &mut Link, writes: &HashSet<String>) -> Result<Option<u64>> {
     let Some(info) = info(link, "commandstats")? else { return Ok(None) };
     let calls = |line: &str| {
@@ -256,7 +268,7 @@ fn write_calls(link: &mut Link, writes: &HashSet<String>) -> Result<Option<u64>>
     Ok(Some(info.lines().filter_map(calls).sum()))
 }
 
-/// A section of `INFO`. `None` if the server refuses to show it.
+/// Fetches one section of `INFO`. Returns `None` if the server rejects the request.
 fn info(link: &mut Link, section: &str) -> Result<Option<String>> {
     match link.try_ask(&cmd("INFO").arg(section), Effect::Reads)? {
         Value::Error(error) if is_lasting(&error) => Ok(None),

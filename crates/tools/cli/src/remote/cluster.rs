@@ -1,4 +1,4 @@
-//! The leaders of a cluster's shards.
+//! Discovers the leaders of a cluster's shards, and retries reads across failovers.
 
 use aryavarth_client::{Info, LeaderWait, NodeAddress, SlotRange};
 use aryavarth_resp::{ErrorKind, Value, cmd};
@@ -12,15 +12,18 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::store::Flow;
 
-/// The leaders of all slots.
+/// Maps each hash slot to the address of its leader.
 pub struct Leaders {
     places: Vec<NodeAddress>,
-    /// For each slot, an index into `places`.
+    /// For each slot, the index of its leader in the list of addresses.
     owners: Vec<usize>,
 }
 
 impl Leaders {
-    /// The leaders that the node behind `link` knows. `None` if it does not belong to a cluster.
+    /// Fetches the slot leaders known to the connected node. Returns `None` if the server is not
+    /// part of a cluster.
+    ///
+    /// # Errors
     /// Fails with [`Exit::Unreachable`] if some slots have no leader, and with [`Exit::Refused`] if
     /// the user lacks permission.
     pub fn of(link: &mut Link) -> Result<Option<Leaders>> {
@@ -58,7 +61,8 @@ impl Leaders {
         }
     }
 
-    /// As [`of`](Leaders::of), but waits until all slots have a leader that can be reached.
+    /// Fetches the slot leaders like [`of`](Leaders::of), but waits until every slot has a
+    /// reachable leader.
     pub fn wait_for(link: &mut Link) -> Result<Option<Leaders>> {
         across_failovers(link, |link, _| reachable(link))
     }
@@ -71,7 +75,7 @@ impl Leaders {
         })
     }
 
-    /// Whether all slots have the same leaders as in `other`.
+    /// Returns whether every slot has the same leader as in `other`.
     pub(super) fn agrees_with(&self, other: &Leaders) -> bool {
         let places = |leaders: &Leaders| {
             leaders.owners.iter().map(|owner| leaders.places[*owner].clone()).collect::<Vec<_>>()
@@ -79,18 +83,19 @@ impl Leaders {
         places(self) == places(other)
     }
 
-    /// The addresses of the leaders.
+    /// Returns the distinct addresses of the leaders.
     pub fn places(&self) -> &[NodeAddress] {
         &self.places
     }
 
-    /// The index of the leader of a key.
+    /// Returns the index, in the list of leader addresses, of the node that serves `key`.
     pub fn owner(&self, key: &[u8]) -> usize {
         self.owners[usize::from(Slot::of(key).number())]
     }
 }
 
-/// The reply to `CLUSTER SLOTS`. In a cluster, the link is that of a cluster client from now on.
+/// Sends `CLUSTER SLOTS` and returns the reply. If it succeeds, the connection is also marked as a
+/// cluster-aware client.
 fn ask_slots(link: &mut Link) -> Result<Value> {
     let reply = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
     if matches!(reply, Value::Array(_)) {
@@ -99,7 +104,8 @@ fn ask_slots(link: &mut Link) -> Result<Value> {
     Ok(reply)
 }
 
-/// Whether a server belongs to a cluster. `HELLO` reports this to every client.
+/// Returns whether the server is part of a cluster. Uses `HELLO`, which every user is allowed to
+/// run.
 fn is_of_cluster(link: &mut Link) -> Result<bool> {
     let Value::Array(fields) = link.try_ask(&cmd("HELLO"), Effect::Reads)? else {
         return Ok(false);
@@ -111,7 +117,7 @@ fn is_of_cluster(link: &mut Link) -> Result<bool> {
     Ok(fields.chunks_exact(2).any(|field| bulk(&field[0], "mode") && bulk(&field[1], "cluster")))
 }
 
-/// The leaders of all slots. Fails if one of them cannot be reached.
+/// Fetches the leaders of all slots, and fails if any of them is unreachable.
 fn reachable(link: &mut Link) -> Result<Option<Leaders>> {
     let leaders = Leaders::of(link)?;
     for place in leaders.iter().flat_map(Leaders::places) {
@@ -120,11 +126,12 @@ fn reachable(link: &mut Link) -> Result<Option<Leaders>> {
     Ok(leaders)
 }
 
-/// The nodes to connect to after a failover. Empty for a standalone server.
+/// Returns the nodes to try after a failover. The list is empty for a standalone server.
 fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
     let slots = ask_slots(link)?;
     if !matches!(slots, Value::Array(_)) {
-        // A replicated server has no slots.
+        // A replicated server has no slots but can still fail over, so distinguish it from a
+        // standalone server.
         let info = Info::from_reply(&link.try_ask(&cmd("INFO").arg("server"), Effect::Reads)?);
         if info.as_ref().map(ServerKind::from_info) != Some(ServerKind::Cluster) {
             return Ok(Vec::new());
@@ -141,8 +148,9 @@ fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
     Ok(nodes)
 }
 
-/// Runs `read`. In a cluster, repeats it while it fails with [`Exit::Unreachable`], up to the
-/// timeout of the endpoint. A long `read` resets that timeout when it makes progress.
+/// Runs `read` and, in a cluster, retries it while it fails with [`Exit::Unreachable`], until the
+/// endpoint's timeout expires. A long-running `read` can reset that timeout whenever it makes
+/// progress.
 pub fn across_failovers<T>(
     link: &mut Link,
     mut read: impl FnMut(&mut Link, &mut LeaderWait) -> Result<T>,
@@ -154,7 +162,8 @@ pub fn across_failovers<T>(
         && !nodes.is_empty()
         && wait.again()
     {
-        // The old connection may have unread replies, and its node may be cut off from the others.
+        // Reconnect to the next node, because the old connection may have unread replies and its
+        // node may be partitioned.
         nodes.rotate_left(1);
         let endpoint = Endpoint { others: nodes[1..].to_vec(), ..link.endpoint().at(&nodes[0]) };
         outcome = endpoint.connect().and_then(|new| {
@@ -165,9 +174,9 @@ pub fn across_failovers<T>(
     outcome
 }
 
-/// Calls `visit` for each node that leads shards, or once for a standalone server. Fails with
-/// [`Exit::Unreachable`] if leaders have changed meanwhile: a shard may have moved to a node that
-/// was visited before.
+/// Calls `visit` for each node that leads a shard, or once for a standalone server. Fails with
+/// [`Exit::Unreachable`] if leadership changes during the iteration, because a shard may have moved
+/// to a node that was already visited.
 pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>) -> Result<()> {
     let Some(leaders) = reachable(link)? else { return visit(link).map(drop) };
     for place in leaders.places() {
@@ -181,7 +190,8 @@ pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>
     Ok(())
 }
 
-/// Fails if a node knows other leaders. Only the node itself knows for sure which shards it shows.
+/// Fails if the connected node's view of the leaders differs from `leaders`. Only the node itself
+/// knows for certain which shards it is serving.
 fn confirm(link: &mut Link, leaders: &Leaders) -> Result<()> {
     if Leaders::of(link)?.is_some_and(|now| now.agrees_with(leaders)) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The databases of a server.
+//! Lists the databases that are in use on a server.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::link::Link;
 use crate::failure::Result;
 use crate::store::Flow;
 
-/// The databases that have keys, of all nodes of a cluster.
+/// Returns the numbers of the non-empty databases, across all nodes if the server is a cluster.
 pub fn databases(link: &mut Link) -> Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     across_failovers(link, |link, _| {

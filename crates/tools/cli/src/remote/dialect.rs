@@ -1,4 +1,5 @@
-//! The two names of this program, and how each reports a failed connection.
+//! Formats connection failures in the style of either `aryavarth` or `redis-cli`, depending on how
+//! the program was invoked.
 
 use std::io::{self, Write};
 
@@ -9,18 +10,18 @@ use super::link::{Effect, Link};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// The program whose conventions a connection and its output follow.
+/// Selects whether connections and output follow the conventions of `aryavarth` or `redis-cli`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Failures have hints and their own exit codes.
+    /// Native behavior, in which failures carry hints and distinct exit codes.
     Aryavarth,
-    /// Failures have the texts that scripts search for. A connection stays open if the login fails,
-    /// and replies have no timeout.
+    /// Emulates `redis-cli`: errors use the wording that scripts search for, the connection stays
+    /// open after failed authentication, and replies have no timeout.
     RedisCli,
 }
 
 impl Dialect {
-    /// The failure to connect.
+    /// Builds the error for a failed connection attempt.
     pub(super) fn unreachable(self, endpoint: &Endpoint, error: &ConnectError) -> Failure {
         match (self, error) {
             (Dialect::Aryavarth, ConnectError::Tcp(error)) => without_socket(endpoint, error),
@@ -38,7 +39,7 @@ impl Dialect {
         }
     }
 
-    /// The failure of a command whose connection broke before its reply.
+    /// Builds the error for a command whose connection broke before the reply arrived.
     pub(super) fn lost(self, link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
         if self == Dialect::Aryavarth {
             return without_reply(link, broken, effect);
@@ -53,14 +54,14 @@ impl Dialect {
     }
 }
 
-/// The text of an error of the operating system, without its number.
+/// Returns the message of an operating system error without its numeric code.
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     text.rsplit("failed to lookup address information: ").next().unwrap_or_default().to_owned()
 }
 
-/// Prints a line to standard error. A closed standard error is no reason to fail.
+/// Prints a line to standard error, ignoring write failures such as a closed pipe.
 pub fn complain(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
@@ -76,7 +77,8 @@ fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failu
         }
         ConnectionError::Io(error) => format!("the connection to {name} broke: {error}"),
     };
-    // A server with TLS sends an alert, or closes the connection without a reply.
+    // A TLS server answers a plaintext request with an alert or by closing the connection, so
+    // either symptom suggests that TLS is needed.
     let may_need_tls = endpoint.tls.is_none()
         && match broken {
             ConnectionError::Invalid(_) => true,
@@ -107,7 +109,7 @@ fn without_socket(endpoint: &Endpoint, error: &io::Error) -> Failure {
     Failure::new(Exit::Unreachable, message)
 }
 
-/// The failure of a TLS handshake.
+/// Builds the error for a failed TLS handshake, with a hint about the likely cause.
 fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
     let detail = match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
@@ -118,7 +120,7 @@ fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
     let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let advice = match cause {
         None | Some(rustls::Error::InvalidMessage(_)) => endpoint.advice_to_omit_tls(),
-        // `rustls` has no variant for this reason.
+        // Match on the message text, because `rustls` has no error variant for this case.
         Some(rustls::Error::InvalidCertificate(_)) if detail.contains("CaUsedAsEndEntity") => {
             "the server's certificate is that of an authority, as `openssl req -x509` makes it by \
              default: make it with `-addext basicConstraints=critical,CA:FALSE`"

@@ -1,4 +1,4 @@
-//! Everything needed to connect to a server: address, login, certificates, timeout.
+//! Everything needed to connect to a server: its address, credentials, certificates and timeout.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,59 +18,60 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Style;
 
-/// The environment variable with the password. The command line is visible to other users.
+/// The environment variable that supplies the password without exposing it to other users on the
+/// command line.
 const PASSWORD_VARIABLE: &str = "ARYAVARTH_PASSWORD";
-/// The environment variable with the password for the source of `import --from`.
+/// The environment variable that supplies the password for the source of `import --from`.
 const FROM_PASSWORD_VARIABLE: &str = "ARYAVARTH_FROM_PASSWORD";
 
-/// What names a server. Hints must name options that apply to it.
+/// How the user specified a server, so that hints suggest only the options that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamedBy {
-    /// `--addr`, with `--user`, `--tls` and similar options.
+    /// Specified with `--addr`, together with options such as `--user` and `--tls`.
     Options,
-    /// The URL of `import --from`, to which only the options for certificates apply.
+    /// Specified as the URL of `import --from`, to which only the certificate options apply.
     Url,
 }
 
-/// What happens to a single command whose connection the server closes before the reply.
+/// What to do when the server closes the connection before replying to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnClose {
     Fail,
-    /// It is sent again on a new connection. For commands that do no harm if they run twice.
+    /// Resend the command on a new connection. Use this only for idempotent commands.
     Repeat,
 }
 
-/// The protocol that the connection begins with.
+/// The RESP version to negotiate when connecting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Resp2,
     Resp3,
-    /// RESP3 if the server supports it, as JSON needs maps.
+    /// Use RESP3 if the server supports it. JSON output prefers RESP3 because it has maps.
     Resp3IfPossible,
 }
 
-/// A server, with login and TLS settings.
+/// A server's address, together with the credentials and settings used to connect to it.
 #[derive(Clone)]
 pub struct Endpoint {
     pub address: Address,
-    /// Other nodes of the same cluster, to connect to if this one cannot be reached.
+    /// Other nodes of the same cluster, tried if the primary address is unreachable.
     pub others: Vec<NodeAddress>,
     pub login: Option<Login>,
     pub tls: Option<Tls>,
-    /// Timeout for each answer.
+    /// How long to wait for each reply.
     pub timeout: Duration,
-    /// How to report nodes that do not answer.
+    /// Output style for warnings about unresponsive nodes.
     pub style: Style,
     pub protocol: Protocol,
     pub dialect: Dialect,
     pub named_by: NamedBy,
     pub on_close: OnClose,
-    /// The options for the login and for TLS, for command lines in hints.
+    /// The authentication and TLS options to repeat in suggested command lines.
     pub options: Vec<(&'static str, Option<OsString>)>,
 }
 
 impl Endpoint {
-    /// A server without login and TLS.
+    /// Creates an endpoint that uses neither authentication nor TLS.
     pub fn plain(address: Address, timeout: Duration) -> Endpoint {
         Endpoint {
             address,
@@ -87,14 +88,15 @@ impl Endpoint {
         }
     }
 
-    /// The server of `--addr`. Fails with [`Exit::Usage`] if an option is invalid.
+    /// Creates the endpoint for `--addr` from the connection options. Fails with [`Exit::Usage`] if
+    /// an option is invalid.
     pub fn of(arguments: &Server, address: Address, style: Style) -> Result<Endpoint> {
         let login = login(arguments, &address, style)?;
         Ok(Endpoint { style, ..Endpoint::with_login(arguments, address, login)? })
     }
 
-    /// The server of `cli`. Without another password, it logs in as `redis-cli` does: with the
-    /// single word before the `@` of a URL, or else with `fallback`.
+    /// Creates the endpoint for the `cli` subcommand. If no password is given explicitly, it
+    /// follows `redis-cli` and uses the single value before the URL's `@`, or else `fallback`.
     pub fn of_cli(
         arguments: &Server,
         mut address: Address,
@@ -111,7 +113,8 @@ impl Endpoint {
         Endpoint::of(arguments, address, style)
     }
 
-    /// The server of a URL, with the URL's login. Only the certificates come from `arguments`.
+    /// Creates an endpoint for a source URL, using the URL's credentials. Only the certificates and
+    /// the timeout come from `arguments`.
     pub fn of_url(arguments: &Server, address: Address) -> Result<Endpoint> {
         let password = match &address.password {
             Some(password) => Some(password.clone().into_bytes()),
@@ -129,7 +132,7 @@ impl Endpoint {
         Ok(Endpoint { login, tls, options, ..Endpoint::plain(address, arguments.wait) })
     }
 
-    /// The beginning of a command line for this server.
+    /// Starts a suggested command line that connects to this server.
     pub fn command_line(&self) -> CommandLine {
         let line = CommandLine::at_server(&self.address.to_string());
         self.options.iter().fold(line, |line, (name, value)| match value {
@@ -138,13 +141,13 @@ impl Endpoint {
         })
     }
 
-    /// The URL of this server for `import --from`, without the login.
+    /// Returns this server's URL without credentials, for use with `import --from`.
     pub fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
         format!("{scheme}://{}", self.address)
     }
 
-    /// How to log in.
+    /// Returns a hint that explains how to supply credentials for this server.
     pub fn login_advice(&self) -> &'static str {
         match self.named_by {
             NamedBy::Options => {
@@ -157,7 +160,7 @@ impl Endpoint {
         }
     }
 
-    /// What to do if the server uses TLS and this program does not.
+    /// Returns the hint for a plaintext connection to a server that appears to require TLS.
     pub fn advice_to_add_tls(&self) -> &'static str {
         match self.named_by {
             NamedBy::Options => "if the server uses TLS at this port, add --tls",
@@ -165,7 +168,7 @@ impl Endpoint {
         }
     }
 
-    /// What to do if this program uses TLS and the server does not.
+    /// Returns the hint for a TLS connection to a server that does not appear to use TLS.
     pub fn advice_to_omit_tls(&self) -> &'static str {
         if self.address.wants_tls {
             "if the server does not use TLS at this port, write redis:// in the URL"
@@ -174,7 +177,7 @@ impl Endpoint {
         }
     }
 
-    /// Another node of the same cluster, with the same login.
+    /// Returns an endpoint for another node of the same cluster, with the same credentials.
     pub fn at(&self, place: &NodeAddress) -> Endpoint {
         let mut other = Endpoint { others: Vec::new(), ..self.clone() };
         if !place.host.is_empty() {
@@ -184,9 +187,9 @@ impl Endpoint {
         other
     }
 
-    /// Connects to the first node that answers, and logs in. Warns about nodes that do not answer.
-    /// Fails with [`Exit::Unreachable`] if none answers, and with [`Exit::Refused`] if the login
-    /// fails.
+    /// Connects and authenticates to the first node that responds, warning about any that do not.
+    /// Fails with [`Exit::Unreachable`] if none responds, and with [`Exit::Refused`] if
+    /// authentication fails.
     pub fn connect(&self) -> Result<Link> {
         if self.others.is_empty() {
             return Link::open(self);
@@ -202,7 +205,7 @@ impl Endpoint {
     }
 }
 
-/// The options of a connection that a command line in a hint must repeat.
+/// Collects the connection options that a suggested command line must repeat.
 fn options(arguments: &Server, has_tls: bool) -> Vec<(&'static str, Option<OsString>)> {
     let user = arguments.user.clone().map(OsString::from);
     let path = |path: &Option<PathBuf>| path.clone().map(PathBuf::into_os_string);
@@ -245,7 +248,8 @@ fn variable(name: &str) -> Option<Vec<u8>> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(OsString::into_encoded_bytes)
 }
 
-/// All users of the machine can read the command line.
+/// Warns that a password on the command line is visible to other users, unless `--no-auth-warning`
+/// was given.
 pub fn warn_of_password(place: &str, style: Style) {
     if aryavarth_diagnostics::arguments::given().iter().any(|word| word == "--no-auth-warning") {
         return;

@@ -1,4 +1,4 @@
-//! Writes batches to a server. Each batch is a transaction, and several are in flight.
+//! Bulk-loads data into a server by pipelining batches, each as one transaction.
 
 use std::collections::VecDeque;
 
@@ -21,34 +21,34 @@ use crate::store::{Added, Batch, Outcome, Refused};
 pub struct RemoteIngest {
     link: Link,
     payloads: Payloads,
-    /// Batches that were sent and not yet answered.
+    /// In-flight batches, oldest first.
     sent: VecDeque<Sent>,
-    /// An error after which nothing can be sent.
+    /// Set after an error that makes it impossible to send further batches.
     broken: bool,
-    /// An error after which no answers arrive.
+    /// Set after an error that makes it impossible to read further replies.
     silent: bool,
 }
 
 struct Sent {
     batch: Batch,
-    /// Why the batch could not be sent.
+    /// The error that prevented the batch from being sent, if any.
     failure: Option<Failure>,
 }
 
 impl RemoteIngest {
-    /// Prepares writes to the server behind `link`. Fails if the user may not run transactions.
+    /// Starts a bulk load over `link`. Fails if the user is not permitted to run transactions.
     pub fn begin(mut link: Link) -> Result<RemoteIngest> {
         link.try_transactions()?;
         let payloads = Payloads::of(&mut link);
         Ok(RemoteIngest { link, payloads, sent: VecDeque::new(), broken: false, silent: false })
     }
 
-    /// Writes to another database from now on. No batch may be in flight.
+    /// Switches to another database. No batch may be in flight.
     pub fn select(&mut self, database: u64) -> Result<()> {
         self.link.select(database)
     }
 
-    /// Adds an entry of the catalog. No batch may be in flight.
+    /// Adds a function library or index definition. No batch may be in flight.
     pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         super::catalog::add(&mut self.link, entry, if_exists)
     }
@@ -65,7 +65,7 @@ impl RemoteIngest {
 
     fn send(&mut self, operations: &[Operation]) -> Result<()> {
         let mut packed = Vec::new();
-        // A single record needs no transaction, and may be longer without one.
+        // A single record is atomic on its own, and is allowed to be larger outside a transaction.
         let is_alone = operations.len() == 1;
         if !is_alone {
             cmd("MULTI").pack_into(&mut packed);
@@ -77,13 +77,14 @@ impl RemoteIngest {
             cmd("EXEC").pack_into(&mut packed);
         }
         self.link.send(&packed).map_err(|broken| {
-            // Without `EXEC`, the server runs none of the commands.
+            // The outcome is known: the server never received `EXEC`, so it runs none of the
+            // commands.
             self.broken = true;
             self.link.lost(&broken, Effect::Reads)
         })
     }
 
-    /// Waits for the oldest batch in flight. `None` if there is none.
+    /// Waits for the outcome of the oldest in-flight batch. Returns `None` if there is none.
     pub fn wait(&mut self) -> Option<Outcome> {
         let Sent { batch, failure } = self.sent.pop_front()?;
         let result = match failure {
@@ -93,7 +94,7 @@ impl RemoteIngest {
         Some(Outcome { records: batch.len() as u64, bytes: batch.bytes(), result })
     }
 
-    /// Reads the replies to a batch. Returns the records that the server refused.
+    /// Reads the replies to a batch, and returns the records that the server rejected.
     fn answer(&mut self, operations: &[Operation]) -> Result<Vec<Refused>> {
         if self.silent {
             return Err(self.link.lost(&ConnectionError::Closed, Effect::Writes));
@@ -116,7 +117,8 @@ impl RemoteIngest {
     /// Reads the replies to a transaction: one for each operation.
     fn executed(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
         if let Err(refused) = self.link.answer(Effect::Writes) {
-            // Remaining replies would be mistaken for those of the next batches.
+            // Give up on the connection, because the unread replies would be attributed to later
+            // batches.
             (self.broken, self.silent) = (true, true);
             return Err(refused);
         }
@@ -132,8 +134,9 @@ impl RemoteIngest {
         }
     }
 
-    /// Sends an undone batch without a transaction, so that only its unfit records fail. The later
-    /// batches follow it again, because they may have newer values of its keys.
+    /// Resends a rolled-back batch without a transaction, so that only the offending records fail.
+    /// All later batches are then resent too, because they may contain newer values for the same
+    /// keys.
     fn repeat_singly(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
         let replies = self.exchange_singly(operations).inspect_err(|_| {
             self.broken = true;
@@ -159,20 +162,21 @@ impl RemoteIngest {
     }
 }
 
-/// The payloads for `RESTORE` that a server understands.
+/// The `RESTORE` payload format to use for a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Payloads {
-    /// Values as Aryavarth stores them.
+    /// Aryavarth's native storage encoding.
     Stored,
-    /// Those of `DUMP` of Redis.
+    /// The Redis `DUMP` format.
     Dumped,
-    /// Those of Valkey, which has its own form for deadlines of fields.
+    /// Valkey's `DUMP` format, which encodes hash field expiry differently from Redis.
     DumpedByValkey,
 }
 
 impl Payloads {
     pub(super) fn of(link: &mut Link) -> Payloads {
-        // A server that hides its name also understands those of Redis.
+        // If the server cannot be identified, fall back to the Redis format, which every server
+        // accepts.
         let Ok(info) = link.info("server") else { return Payloads::Dumped };
         match ServerKind::from_info(&info) {
             ServerKind::Cluster | ServerKind::Standalone => Payloads::Stored,
@@ -181,7 +185,7 @@ impl Payloads {
         }
     }
 
-    /// The payload for a collection.
+    /// Encodes a collection as a `RESTORE` payload in this format.
     fn seal(self, key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
         let object = (self != Payloads::Stored).then(|| types::unpack(tag, value)).flatten();
         match object {
@@ -192,7 +196,7 @@ impl Payloads {
     }
 }
 
-/// The command for an operation.
+/// Builds the `SET`, `RESTORE` or `DEL` command that performs `operation`.
 pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
     match operation {
         Operation::Set { key, value, tag, expires_at } if *tag != ValueTag::PLAIN => {
@@ -203,7 +207,7 @@ pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
         Operation::Set { key, value, expires_at, .. } => {
             let set = cmd("SET").arg(key).arg(value);
             match expires_at {
-                // Redis uses signed numbers and refuses 0.
+                // Clamp the expiry, because Redis requires a positive signed 64-bit timestamp.
                 Some(at) => set.arg("PXAT").number(at.0.clamp(1, i64::MAX as u64)),
                 None => set,
             }

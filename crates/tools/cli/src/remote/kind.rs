@@ -1,4 +1,4 @@
-//! What a server is, so that commands use what it supports.
+//! Identifies the kind of server, so that commands use only the features it supports.
 
 use aryavarth_client::Info;
 
@@ -6,16 +6,17 @@ use super::link::Link;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerKind {
-    /// A node of a cluster of Aryavarth, sharded or replicated.
+    /// A node of an Aryavarth cluster, either sharded or replicated.
     Cluster,
-    /// A standalone server of Aryavarth.
+    /// A standalone Aryavarth server.
     Standalone,
-    /// Redis, or another server with its protocol.
+    /// Redis, or any other server that speaks its protocol.
     Redis,
 }
 
 impl ServerKind {
-    /// Asks the server. `None` if it does not answer, or refuses the login.
+    /// Identifies the server using `INFO`. Returns `None` if it does not reply or rejects the
+    /// request.
     pub fn ask(link: &mut Link) -> Option<ServerKind> {
         Some(ServerKind::from_info(&link.info("server").ok()?))
     }

@@ -1,4 +1,5 @@
-//! A connection to a server, whose errors are failures of the command line.
+//! A server connection that reports errors as CLI failures, with the appropriate messages and exit
+//! codes.
 
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use super::replies::{refusal, unexpected};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// How often a command is repeated on a new connection.
+/// Maximum number of times a command is retried on a new connection.
 const REPETITIONS: usize = 5;
 
-/// The effect of a command.
+/// Whether a command may modify data, which determines whether a lost reply leaves its outcome
+/// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     Reads,
@@ -27,18 +29,19 @@ pub enum Effect {
 #[derive(Debug)]
 pub(super) struct Aborted {
     pub error: ErrorReply,
-    /// The number of the refused command, from 0. `None` if the whole transaction was refused.
+    /// Zero-based index of the rejected command, or `None` if the transaction was rejected as a
+    /// whole.
     pub command: Option<usize>,
 }
 
-/// An open connection. Replies arrive in the order of the commands.
+/// An open connection to a server. Replies arrive in the order in which the commands were sent.
 pub struct Link {
     connection: Connection,
     name: String,
     endpoint: Endpoint,
     /// Whether the server has sent a valid reply.
     has_answered: bool,
-    /// Whether `READONLY` keeps it on its node.
+    /// Whether `READONLY` has pinned the connection to its current node.
     is_pinned: bool,
 }
 
@@ -90,13 +93,13 @@ impl Link {
         NodeAddress { host: address.host.clone(), port: address.port }
     }
 
-    /// The address of a node that this server has named.
+    /// Resolves a node address reported by this server, where an empty host means the server's own.
     pub fn place_of(&self, place: &NodeAddress) -> NodeAddress {
         let host = if place.host.is_empty() { self.place().host } else { place.host.clone() };
         NodeAddress { host, port: place.port }
     }
 
-    /// Uses another database from now on, also after a change to another node.
+    /// Selects a database. The selection persists when the connection moves to another node.
     pub fn select(&mut self, database: u64) -> Result<()> {
         if self.endpoint.address.database.unwrap_or(0) != database {
             self.ask(&cmd("SELECT").number(database), Effect::Reads)?;
@@ -105,15 +108,17 @@ impl Link {
         Ok(())
     }
 
-    /// Keeps a replicated server from passing this connection on to its leader.
+    /// Pins the connection to its node, so that a replicated server does not forward it to the
+    /// leader.
     pub fn pin(&mut self) -> Result<()> {
         self.ask(&cmd("READONLY"), Effect::Reads)?;
         self.is_pinned = true;
         Ok(())
     }
 
-    /// Asks a node that forwards to answer commands about all keys only for its own shards. Other servers
-    /// do that anyway, so an error is ignored.
+    /// Identifies this client as cluster-aware, so that a forwarding node answers keyspace-wide
+    /// commands for its own shards only. Error replies are ignored, because other servers behave
+    /// that way by default.
     pub fn declare_cluster_support(&mut self) -> Result<()> {
         // Unlike `CLIENT SETNAME`, `HELLO` needs no permission.
         let version = if self.endpoint.protocol == Protocol::Resp2 { 2 } else { 3 };
@@ -121,12 +126,12 @@ impl Link {
         self.try_ask(&hello, Effect::Reads).map(drop)
     }
 
-    /// The name of the server in messages.
+    /// Returns the server's name for use in messages.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The connection itself, for data that is no reply.
+    /// Returns the underlying connection, for transferring raw data such as an RDB file.
     pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -135,7 +140,8 @@ impl Link {
         self.has_answered
     }
 
-    /// The commands that log in and select the database, with their names in messages.
+    /// Returns the `AUTH` and `SELECT` commands needed after connecting, each with a label for
+    /// error messages.
     fn login_steps(&self) -> Vec<(Command, String)> {
         let login = self.endpoint.login.as_ref().map(Login::command);
         let database = self.endpoint.address.database.filter(|database| *database != 0);
@@ -144,7 +150,8 @@ impl Link {
         login.map(|login| (login, "AUTH".to_owned())).into_iter().chain(select).collect()
     }
 
-    /// Prints the first refusal, and keeps the connection.
+    /// Performs the handshake as `redis-cli` does: the first error reply is printed, but the
+    /// connection stays open.
     fn greet_as_redis_cli(&mut self) -> Result<()> {
         self.set_timeout(None);
         for (step, name) in self.login_steps() {
@@ -168,8 +175,8 @@ impl Link {
         for (step, _) in &steps {
             step.pack_into(&mut greeting);
         }
-        // Names this client in `CLIENT LIST`. Servers that do not know the command return an error,
-        // which is ignored.
+        // Identify this client in `CLIENT LIST`. Errors from servers that lack `CLIENT SETINFO` are
+        // ignored.
         let introductions = [("LIB-NAME", "aryavarth"), ("LIB-VER", env!("CARGO_PKG_VERSION"))];
         for (what, value) in introductions {
             cmd("CLIENT").arg("SETINFO").arg(what).arg(value).pack_into(&mut greeting);
@@ -183,7 +190,8 @@ impl Link {
             match self.receive() {
                 Ok(Value::Error(error)) => refused = Some(error),
                 Ok(_) => {}
-                // The server may have sent the reason before it closed the connection.
+                // Prefer an earlier error reply, because it may explain why the server closed the
+                // connection.
                 Err(broken) => {
                     return Err(match &refused {
                         Some(error) => refusal(error, &self.endpoint),
@@ -198,13 +206,13 @@ impl Link {
         Ok(())
     }
 
-    /// Asks for a section of `INFO`, or for `default`.
+    /// Fetches and parses a section of `INFO`. Pass `default` for the default sections.
     pub fn info(&mut self, section: &str) -> Result<Info> {
         let reply = self.ask(&cmd("INFO").arg(section), Effect::Reads)?;
         Info::from_reply(&reply).ok_or_else(|| unexpected("INFO", &reply, &self.name))
     }
 
-    /// Whether the server has closed the connection, without waiting.
+    /// Checks, without blocking, whether the server has closed the connection.
     pub fn is_closed(&self) -> bool {
         self.connection.get_ref().is_closed()
     }
@@ -214,8 +222,8 @@ impl Link {
         self.connection.send(commands)
     }
 
-    /// The next reply or push message, which may be an error reply. After a timeout the call
-    /// can be repeated.
+    /// Reads the next reply or push message, returning error replies as values. The call can be
+    /// retried after a timeout.
     pub fn receive(&mut self) -> std::result::Result<Value, ConnectionError> {
         let value = self.connection.receive()?;
         self.has_answered = true;
@@ -224,12 +232,12 @@ impl Link {
 
     /// Sets the timeout for replies. `None` waits forever.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
-        // If this fails, the old timeout stays, which is harmless.
+        // Ignore errors, because keeping the previous timeout is harmless.
         let _ = self.connection.get_ref().set_read_timeout(timeout);
     }
 
-    /// Sends a command and returns its reply. Follows redirections to other nodes, and waits for an
-    /// election. An error reply becomes a failure.
+    /// Sends a command and returns its reply, following redirections and waiting out leader
+    /// elections. An error reply is converted to a failure.
     pub fn ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
         match self.ask_until_led(command, effect)? {
             Value::Error(error) => Err(refusal(&error, &self.endpoint)),
@@ -237,7 +245,7 @@ impl Link {
         }
     }
 
-    /// As [`ask`](Link::ask), but returns an error reply as a value.
+    /// Sends a command like [`ask`](Link::ask), but returns an error reply as a value.
     pub fn ask_until_led(&mut self, command: &Command, effect: Effect) -> Result<Value> {
         let mut wait = LeaderWait::new(self.endpoint.timeout);
         loop {
@@ -269,7 +277,8 @@ impl Link {
             if outcome.is_ok() || self.endpoint.on_close == OnClose::Fail || !self.is_closed() {
                 break;
             }
-            // The first failure stays, as it says whether the command may have had its effect.
+            // If a retry fails, keep the original error, because it tells whether the command may
+            // have taken effect.
             if let Ok(reply) = self.reconnect().and_then(|()| self.ask_once(command, effect)) {
                 outcome = Ok(reply);
             }
@@ -291,7 +300,7 @@ impl Link {
         self.reply(effect)
     }
 
-    /// Connects to the node to which an error reply redirects.
+    /// Connects to the node named in a redirection error.
     fn follow(&mut self, error: &ErrorReply, moves: &mut Moves) -> Result<()> {
         let Some(place) = moves.next(error) else { return Err(refusal(error, &self.endpoint)) };
         match self.go_to(&place) {
@@ -300,7 +309,7 @@ impl Link {
         }
     }
 
-    /// The next reply. An error reply becomes a failure.
+    /// Reads the next reply, converting an error reply to a failure.
     pub fn answer(&mut self, effect: Effect) -> Result<Value> {
         match self.reply(effect)? {
             Value::Error(error) => Err(refusal(&error, &self.endpoint)),
@@ -308,15 +317,15 @@ impl Link {
         }
     }
 
-    /// The next reply, which may be an error reply.
+    /// Reads the next reply, returning an error reply as a value.
     pub fn reply(&mut self, effect: Effect) -> Result<Value> {
         let reply = self.connection.reply().map_err(|broken| self.lost(&broken, effect))?;
         self.has_answered = true;
         Ok(reply)
     }
 
-    /// Runs commands as one transaction and returns their replies. If the server refuses one, it
-    /// runs none of them.
+    /// Runs commands as one transaction and returns their replies. If the server refuses to queue
+    /// any of them, none is executed.
     pub fn transact(&mut self, commands: &[Command]) -> Result<Vec<Value>> {
         let mut packed = Vec::new();
         for command in commands {
@@ -325,8 +334,8 @@ impl Link {
         cmd("EXEC").pack_into(&mut packed);
         let mut moves = Moves::new(self.endpoint.timeout);
         loop {
-            // Sent alone: if the server refuses `MULTI`, the commands would run without a
-            // transaction.
+            // Wait for the reply to `MULTI` instead of pipelining it. If it were rejected, the
+            // commands would run outside a transaction.
             self.ask(&cmd("MULTI"), Effect::Reads)?;
             self.send(&packed).map_err(|broken| self.lost(&broken, Effect::Reads))?;
             match self.executed(commands.len())? {
@@ -349,14 +358,15 @@ impl Link {
         self.ask(&cmd("DISCARD"), Effect::Reads).map(drop)
     }
 
-    /// Reads the replies to a transaction of `commands` commands after that to `MULTI`. Returns one
-    /// reply for each command. Some may be error replies, although the others were executed.
+    /// Reads the replies that follow `MULTI` for a transaction of `commands` commands, and returns
+    /// one result per command. Individual results may be errors even though the other commands were
+    /// executed.
     pub(super) fn executed(
         &mut self,
         commands: usize,
     ) -> Result<std::result::Result<Vec<Value>, Aborted>> {
         let mut aborted = None;
-        // Each command is only queued.
+        // First read the `QUEUED` acknowledgement for each command.
         for number in 0..commands {
             match self.reply(Effect::Writes) {
                 Ok(Value::Error(error)) => {
@@ -376,13 +386,13 @@ impl Link {
         }
     }
 
-    /// The failure of a command whose connection broke before its reply.
+    /// Builds the error for a command whose connection broke before the reply arrived.
     pub fn lost(&self, broken: &ConnectionError, effect: Effect) -> Failure {
         self.endpoint.dialect.lost(self, broken, effect)
     }
 }
 
-/// Whether a command was not executed because its shard has no leader.
+/// Returns whether the error means that a command was not executed because its shard has no leader.
 fn lacks_leader(error: &ErrorReply) -> bool {
     error.reason() == ErrorReason::NoLeader
 }

@@ -1,4 +1,8 @@
-//! Servers as the command line uses them: with its options, messages and exit codes.
+//! The CLI's interface to servers. It wraps the client library with the CLI's connection options,
+//! error messages and exit codes.
+//!
+//! An `Endpoint` describes how to reach and authenticate with a server, and a `Link` is an open
+//! connection to it. Store operations, bulk loading and key scans are built on top of links.
 //!
 //! ```text
 //! --addr, --user, … ─▶ Endpoint ─▶ Link ─▶ aryavarth_client::Connection
@@ -9,7 +13,7 @@
 //! Invariants:
 //! - Messages never contain a password.
 //! - A write is reported as failed only if the server cannot have received all of it. If it was
-//!   sent and not answered, its outcome is unknown.
+//!   sent but not answered, its outcome is reported as unknown.
 
 pub mod catalog;
 pub mod certificates;

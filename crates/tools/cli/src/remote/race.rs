@@ -1,4 +1,5 @@
-//! Connects to the first of several nodes that answers.
+//! Connects to whichever of several nodes responds first. Attempts are staggered and run
+//! concurrently, so an unresponsive node causes only a short delay.
 //!
 //! ```text
 //!  node 1 ─▶ accepts the connection, and is silent (frozen, or cut off) ───────▶ reported
@@ -14,17 +15,18 @@ use super::link::Link;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Time before the next node is tried in parallel.
+/// How long to wait for a node before also trying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 pub(super) struct Winner {
     pub link: Link,
-    /// The nodes that were tried before and have not answered.
+    /// Addresses of the other nodes that were tried but have not responded yet.
     pub silent: Vec<String>,
 }
 
-/// Connects to the first of `endpoints` that answers, starting one attempt after the other. Fails
-/// with [`Exit::Unreachable`] if none answers, and with [`Exit::Refused`] if one refuses the login.
+/// Connects to the first of `endpoints` to respond, using staggered attempts. Fails with
+/// [`Exit::Unreachable`] if none responds, and with [`Exit::Refused`] if one rejects the
+/// credentials.
 pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
     let (sender, answers) = channel();
     let mut endpoints = endpoints.into_iter().enumerate();
@@ -34,7 +36,7 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
         if let Some((number, endpoint)) = endpoints.next() {
             silent.insert(number, endpoint.address.to_string());
             let sender = sender.clone();
-            // If another node answers first, this thread runs until the process exits.
+            // The thread is detached, so a losing attempt may keep running until the process exits.
             std::thread::spawn(move || {
                 // The receiver is gone if another node answered first.
                 let _ = sender.send((number, Link::open(&endpoint)));
@@ -42,7 +44,8 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
         } else if silent.is_empty() {
             return Err(failure);
         }
-        // Each attempt has a timeout.
+        // Once every attempt has started, it is safe to wait indefinitely, because each has its own
+        // timeout.
         let timeout = if endpoints.len() > 0 { HEAD_START } else { Duration::MAX };
         match answers.recv_timeout(timeout) {
             Ok((number, answer)) => {

@@ -1,14 +1,15 @@
-//! Reads the values of keys with their times of expiry.
+//! Reads values and their expiry times from a server.
 //!
 //! ```text
 //! keys ─▶ TYPE + STRLEN ─┬▶ strings ──────────────────▶ PEXPIRETIME + GET + PEXPIRETIME ──┬─▶ records
 //!                        └▶ others ─▶ MEMORY USAGE ───▶ PEXPIRETIME + DUMP + PEXPIRETIME ─┘
 //! ```
 //!
-//! The lengths are read first, so that the values of a request fit into memory on both sides. The
-//! expiry is read before and after the value: if a write happens in between, an old value could
-//! otherwise be combined with a new expiry. A transaction would have the same effect, but some
-//! users may read and not run transactions.
+//! Value sizes are fetched first, so that each pipelined request can be limited to what fits in
+//! memory on both sides. The expiry is read both before and after the value, and the key is fetched
+//! again if the two differ. Otherwise a concurrent write could pair an old value with a new expiry.
+//! A transaction would also prevent that, but some users are allowed to read and not to run
+//! transactions.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
@@ -20,26 +21,25 @@ use super::scan::{Lasting, Times, lasting, now};
 use crate::failure::Result;
 use crate::store::{Flow, Record};
 
-/// Maximum length of the values in a request, in bytes.
+/// Target limit for the total size of the values fetched in one pipeline, in bytes.
 const FETCH_BYTES: u64 = 4 << 20;
-/// The assumed length of a collection if the server does not report it, in bytes.
+/// Size assumed for a collection when the server does not report one, in bytes.
 const ASSUMED_BYTES: u64 = 64 << 10;
 
-/// The value of a key on the server.
+/// The result of reading one key from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     Record(Record),
-    /// A value of a type that only the server knows, such as `TSDB-TYPE`, or one that cannot be
-    /// dumped.
+    /// The value has an unsupported type, such as `TSDB-TYPE`, or could not be dumped.
     Unreadable {
         key: Vec<u8>,
         kind: String,
     },
-    /// The key does not exist any more.
+    /// The key no longer exists.
     Vanished(Vec<u8>),
 }
 
-/// A key whose value is read.
+/// A key whose value is about to be fetched, together with its type.
 struct Wanted {
     key: Vec<u8>,
     kind: Kind,
@@ -47,7 +47,7 @@ struct Wanted {
 
 enum Kind {
     String,
-    /// Another type, by its name.
+    /// Any non-string type, with the name that `TYPE` reported.
     Other(String),
 }
 
@@ -95,7 +95,7 @@ pub fn visit_records(
 /// The keys that exist, with the lengths of their values in bytes, and the keys that do not.
 type Survey = (Vec<(Wanted, u64)>, Vec<Vec<u8>>);
 
-/// Asks for the types and lengths of values. Strings are first.
+/// Fetches the type and size of each key's value. Strings come first in the result.
 fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
     if keys.is_empty() {
         return Ok((Vec::new(), Vec::new()));
@@ -112,7 +112,8 @@ fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
     for key in keys {
         let reply = link.answer(Effect::Reads)?;
         let kind = bytes("TYPE", reply, link.name())?.unwrap_or_default();
-        // `STRLEN` fails for other types. The type is known already.
+        // `STRLEN` returns an error for non-string values, which can be ignored because the type is
+        // already known.
         let length = number(&link.reply(Effect::Reads)?);
         match &kind[..] {
             b"string" => found.push((Wanted::string(key), length.unwrap_or(0))),
@@ -127,7 +128,7 @@ fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
     Ok((found, vanished))
 }
 
-/// Adds the lengths of collections.
+/// Estimates the size of each collection with `MEMORY USAGE`.
 fn measure(link: &mut Link, others: Vec<Wanted>) -> Result<Vec<(Wanted, u64)>> {
     if others.is_empty() {
         return Ok(Vec::new());
@@ -138,7 +139,7 @@ fn measure(link: &mut Link, others: Vec<Wanted>) -> Result<Vec<(Wanted, u64)>> {
     }
     link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
     let measure = |wanted: Wanted| -> Result<(Wanted, u64)> {
-        // Some servers do not know the command, or do not permit it.
+        // Tolerate an error reply, because some servers lack or forbid `MEMORY USAGE`.
         let length = number(&link.reply(Effect::Reads)?);
         Ok((wanted, length.unwrap_or(ASSUMED_BYTES)))
     };
@@ -192,11 +193,11 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
         Lasting::Until(at) => Some(at),
     };
     let (value, kind) = match (reply, kind) {
-        // The key has changed to another type since `TYPE`.
+        // The key was replaced by a value of another type after `TYPE` was called.
         (Value::Error(error), Kind::String) if error.kind() == ErrorKind::WrongType => {
             return Ok(Item::Vanished(key));
         }
-        // Some servers do not know `DUMP`, or do not permit it.
+        // Some servers lack or forbid `DUMP`.
         (Value::Error(error), Kind::Other(kind))
             if matches!(error.kind(), ErrorKind::Generic | ErrorKind::NoPermission) =>
         {
@@ -217,8 +218,9 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
     })
 }
 
-/// The value of a payload. `None` if the type is unknown.
+/// Decodes a `DUMP` payload. Returns `None` if it cannot be decoded, for example because its type
+/// is unknown.
 fn restore(payload: &[u8]) -> Option<rdb::Object> {
-    // Compressed strings become longer. The length of the result is checked later.
+    // Use a generous limit, because compressed strings expand. The final length is checked later.
     rdb::decode_any_version(payload, 2 * MAX_VALUE_LENGTH).ok()
 }

@@ -9,7 +9,7 @@ use crate::formats::Operation;
 use crate::spelling::named;
 use crate::store::Refused;
 
-/// The failure for an error reply.
+/// Converts an error reply to a failure with the matching exit code and hint.
 pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     let exit = match error.kind() {
         ErrorKind::DiskFull | ErrorKind::OutOfMemory => Exit::DiskFull,
@@ -42,8 +42,7 @@ pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     }
 }
 
-/// The record of a write to which the server replied with an error. `number` is its position in the
-/// batch.
+/// Describes a write that the server rejected with `error`. `number` is its position in the batch.
 pub fn refused(
     number: usize,
     operation: &Operation,
@@ -54,21 +53,21 @@ pub fn refused(
     Refused { before: number as u64, is_unfit: is_about_record(error), failure }
 }
 
-/// Whether Aryavarth has undone a transaction because one of its records exceeds a limit. Reasons that
-/// concern all records begin with a code, such as `MISCONF`.
+/// Returns whether Aryavarth rolled back a transaction because a single record exceeded a limit.
+/// Reasons that affect all records are recognized by their leading error code, such as `MISCONF`.
 pub fn is_undone_by_record(error: &ErrorReply) -> bool {
     error.abort_cause().is_some_and(|cause| cause.code().contains(char::is_lowercase))
 }
 
-/// Whether the key or the value is the reason for an error reply to a write. Otherwise the server
-/// would refuse other records, too.
+/// Returns whether a write error was caused by the particular key or value, rather than by a
+/// condition that affects other records too.
 fn is_about_record(error: &ErrorReply) -> bool {
     let is_about_command =
         matches!(error.reason(), ErrorReason::UnknownCommand | ErrorReason::InvalidSyntax);
     error.kind() == ErrorKind::Generic && !is_about_command
 }
 
-/// The failure for a reply of the wrong type.
+/// Builds the error for a reply of an unexpected type.
 pub fn unexpected(command: &str, value: &Value, name: &str) -> Failure {
     let kind = match value {
         Value::Null => "nothing",
@@ -83,7 +82,7 @@ pub fn unexpected(command: &str, value: &Value, name: &str) -> Failure {
     )
 }
 
-/// The bytes of a string reply. `None` for nil.
+/// Extracts the bytes of a string reply, or returns `None` for nil.
 pub fn bytes(command: &str, value: Value, name: &str) -> Result<Option<Vec<u8>>> {
     match value {
         Value::Null => Ok(None),

@@ -1,5 +1,5 @@
-//! The keys of a server in pages, and when they expire. `SCAN` may return a key twice; [`Seen`]
-//! removes duplicates.
+//! Scans a server's keys page by page and reads their expiry times. `SCAN` may return a key more
+//! than once, so [`Seen`] is used to remove duplicates.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -41,12 +41,12 @@ impl Selection {
     }
 }
 
-/// An iteration over the keys of a server.
+/// A `SCAN` cursor that iterates over a server's keys one page at a time.
 pub struct Pages {
     selection: Selection,
     /// The cursor of the next page. `None` after the last page.
     cursor: Option<Vec<u8>>,
-    /// Whether the server knows `STRICT`, without which it skips corrupt records.
+    /// Whether the server supports the `STRICT` option, without which `SCAN` skips corrupt records.
     is_strict: bool,
 }
 
@@ -55,7 +55,7 @@ impl Pages {
         Pages { selection, cursor: Some(b"0".to_vec()), is_strict: false }
     }
 
-    /// The next keys. A page may be empty. `None` after the last page.
+    /// Fetches the next page of keys, which may be empty. Returns `None` after the last page.
     pub fn next(&mut self, link: &mut Link) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         if cursor == b"0" {
@@ -78,7 +78,7 @@ impl Pages {
     }
 }
 
-/// The keys that were returned before.
+/// The set of keys encountered so far, stored as 128-bit hashes.
 pub struct Seen {
     hashers: [RandomState; 2],
     digests: HashSet<u128>,
@@ -89,7 +89,7 @@ impl Seen {
         Seen { hashers: [RandomState::new(), RandomState::new()], digests: HashSet::new() }
     }
 
-    /// Whether `key` is new. It is not from now on.
+    /// Adds `key` to the set, and returns whether it was absent before.
     pub fn is_new(&mut self, key: &[u8]) -> bool {
         self.digests.insert(self.digest(key))
     }
@@ -98,7 +98,7 @@ impl Seen {
         self.digests.contains(&self.digest(key))
     }
 
-    /// Removes a key. Returns whether it was returned before.
+    /// Removes `key` from the set, and returns whether it was present.
     pub fn forget(&mut self, key: &[u8]) -> bool {
         self.digests.remove(&self.digest(key))
     }
@@ -111,12 +111,12 @@ impl Seen {
 
 // --- expiry ---
 
-/// The command by which the server reports an expiry.
+/// The command used to read a key's expiry from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Times {
-    /// `PEXPIRETIME`: the time of expiry.
+    /// `PEXPIRETIME`, which returns the absolute expiry time.
     Instants,
-    /// `PTTL`: the remaining time, for servers before Redis 7.
+    /// `PTTL`, which returns the remaining time to live. Used for servers older than Redis 7.
     Remaining,
 }
 
@@ -130,8 +130,8 @@ pub enum Lasting {
 }
 
 impl Lasting {
-    /// Maximum difference between two equal expiries, in milliseconds. A remaining time decreases
-    /// between two requests.
+    /// Two expiry times count as equal if they differ by less than this many milliseconds. Slack is
+    /// needed because `PTTL` decreases between requests.
     const TOLERANCE: u64 = 1000;
 
     pub(super) fn is_as(self, other: Lasting) -> bool {
@@ -143,12 +143,13 @@ impl Lasting {
 }
 
 impl Times {
-    /// Determines which command the server supports.
+    /// Probes the server to find out which expiry command it supports.
     pub fn of(link: &mut Link) -> Result<Times> {
         let probe = Times::Instants.command(b"aryavarth");
         match link.try_ask(&probe, Effect::Reads)? {
             Value::Error(error) if error.mentions_unknown_command() => Ok(Times::Remaining),
-            // Other errors are reported if they occur with a relevant key.
+            // Ignore other errors for the probe key. They will be reported if they recur for a real
+            // key.
             _ => Ok(Times::Instants),
         }
     }
@@ -161,7 +162,8 @@ impl Times {
         cmd(name).arg(key)
     }
 
-    /// Parses the reply to a request that was sent at `asked`.
+    /// Converts a `PEXPIRETIME` or `PTTL` reply to an absolute expiry. `asked` is the time at which
+    /// the request was sent.
     pub fn lasting(self, reply: &Value, asked: UnixMillis, name: &str) -> Result<Lasting> {
         let number = integer("PEXPIRETIME", reply, name)?;
         let Ok(milliseconds) = u64::try_from(number) else {
@@ -178,7 +180,8 @@ pub fn now() -> UnixMillis {
     OsDisk::new().wall_clock()
 }
 
-/// The next reply about an expiry, if it was requested.
+/// Reads the next expiry reply from `link`. If `times` is `None`, no expiry was requested and
+/// nothing is read.
 pub fn lasting(link: &mut Link, times: Option<Times>, asked: UnixMillis) -> Result<Lasting> {
     let Some(times) = times else { return Ok(Lasting::Ever) };
     let reply = link.answer(Effect::Reads)?;

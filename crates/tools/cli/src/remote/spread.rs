@@ -1,4 +1,7 @@
-//! Writes batches to a cluster. Each write is sent to the node that leads the slot of its key.
+//! Bulk-loads data into a cluster by sending each write to the leader of its key's slot.
+//!
+//! Each batch is split into one pipeline per node. A write that is redirected or temporarily
+//! rejected is retried, together with any later writes to the same key.
 //!
 //! ```text
 //!  batch ─┬─▶ node 1   SET SET …      a pipeline for each node
@@ -7,8 +10,9 @@
 //! ```
 //!
 //! Invariants:
-//! - A batch is sent after the previous one was answered, so the writes of a key stay in order.
-//! - A batch is not atomic: after a crash, any of its writes may exist.
+//! - A batch is sent only after the previous one has been answered, so the writes to each key stay
+//!   in order.
+//! - Batches are not atomic. After a crash, any subset of a batch's writes may have been applied.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +29,7 @@ use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::store::{Added, Batch, Outcome, Refused};
 
-/// Maximum number of attempts for a write that no node accepts. They take ten seconds.
+/// Maximum number of attempts for a write that no node accepts, which amounts to ten seconds.
 const MAX_TRIES: usize = 100;
 
 pub struct ClusterIngest {
@@ -38,21 +42,21 @@ pub struct ClusterIngest {
 
 struct Sent {
     batch: Batch,
-    /// For each connection, why it broke.
+    /// For each leader's connection, the error that broke it, if any.
     broken: Vec<Option<Failure>>,
 }
 
 /// The writes of a batch that were not executed.
 #[derive(Default)]
 struct Unwritten<'b> {
-    /// Writes to repeat, with their positions in the batch.
+    /// Writes to retry, with their positions in the batch.
     postponed: Vec<(usize, &'b Operation)>,
     refused: Vec<Refused>,
 }
 
 impl ClusterIngest {
-    /// Prepares writes to the cluster of the node behind `link`. `None` if it does not belong to a
-    /// cluster.
+    /// Starts a bulk load into the cluster that `link` is connected to. Returns `None` if the
+    /// server is not part of a cluster.
     pub fn of(link: &mut Link) -> Result<Option<ClusterIngest>> {
         let Some(leaders) = Leaders::of(link)? else { return Ok(None) };
         let open = leaders.places().iter().map(|place| link.beside(place));
@@ -61,12 +65,12 @@ impl ClusterIngest {
         Ok(Some(ClusterIngest { leaders, links, payloads, sent: None }))
     }
 
-    /// Writes to another database from now on. No batch may be in flight.
+    /// Switches every connection to another database. No batch may be in flight.
     pub fn select(&mut self, database: u64) -> Result<()> {
         self.links.iter_mut().try_for_each(|link| link.select(database))
     }
 
-    /// Adds an entry of the catalog on each leader. No batch may be in flight.
+    /// Adds a function library or index definition on every leader. No batch may be in flight.
     pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         for link in &mut self.links {
             if super::catalog::add(link, entry, if_exists)? == Added::NameIsTaken {
@@ -76,7 +80,7 @@ impl ClusterIngest {
         Ok(Added::Yes)
     }
 
-    /// Sends a batch. The previous one must be answered.
+    /// Sends a batch to the leaders. Panics if the previous batch is still in flight.
     pub fn submit(&mut self, batch: Batch) {
         assert!(self.sent.is_none(), "one batch at a time");
         let mut packed = vec![Vec::new(); self.links.len()];
@@ -92,7 +96,7 @@ impl ClusterIngest {
         self.sent = Some(Sent { batch, broken });
     }
 
-    /// Waits for the replies to the batch. `None` if there is none.
+    /// Waits for the outcome of the in-flight batch. Returns `None` if there is none.
     pub fn wait(&mut self) -> Option<Outcome> {
         let Sent { batch, mut broken } = self.sent.take()?;
         let Unwritten { postponed, mut refused } = self.read_replies(&batch, &mut broken);
@@ -138,7 +142,8 @@ impl ClusterIngest {
                     let record = refused(number, operation, &error, link.endpoint());
                     unwritten.refused.push(record);
                 }
-                // A later write of the same key must be repeated, too, to keep the order.
+                // This write succeeded, but an earlier write to the same key will be retried, so
+                // repeat it as well to preserve the order.
                 Ok(_) if keys.contains(operation.key()) => {
                     unwritten.postponed.push((number, operation));
                 }
@@ -149,7 +154,7 @@ impl ClusterIngest {
         unwritten
     }
 
-    /// Repeats a write until a leader accepts or refuses it.
+    /// Retries a write until a leader accepts or definitively rejects it.
     fn insist(&mut self, number: usize, operation: &Operation) -> Result<Option<Refused>> {
         let mut tries = 0;
         loop {
@@ -176,7 +181,7 @@ impl ClusterIngest {
         }
     }
 
-    /// Updates the leaders from any node.
+    /// Refreshes the slot map and the connections from the first node that responds.
     fn learn(&mut self) {
         let known = self.links.iter_mut().find_map(|link| ClusterIngest::of(link).ok().flatten());
         if let Some(known) = known {
@@ -185,7 +190,8 @@ impl ClusterIngest {
     }
 }
 
-/// Whether the write was not done and can be repeated.
+/// Returns whether the error is transient, meaning that the write was not applied and can be
+/// retried.
 fn passes(error: &ErrorReply) -> bool {
     moved_to(error).is_some()
         || matches!(error.kind(), ErrorKind::TryAgain | ErrorKind::ClusterDown | ErrorKind::Loading)

@@ -1,4 +1,4 @@
-//! The operations of the commands on a server.
+//! Implements the CLI's store operations against a remote server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +22,9 @@ use crate::store::{Condition, Detail, Flow, Query, Record, SetResult, Terms};
 
 pub struct RemoteStore {
     link: Link,
-    /// The database in the address.
+    /// The database specified in the server address, if any.
     chosen: Option<u64>,
-    /// Initialized at the first use.
+    /// The expiry command that the server supports, detected on first use.
     times: Option<Times>,
 }
 
@@ -33,7 +33,8 @@ impl RemoteStore {
         RemoteStore { chosen: link.endpoint().address.database, link, times: None }
     }
 
-    /// The databases with keys, or the one that the user has chosen.
+    /// Returns the database that the user selected or, by default, database 0 and all non-empty
+    /// databases.
     pub fn databases(&mut self) -> Result<BTreeSet<u64>> {
         match self.chosen {
             Some(chosen) => Ok(BTreeSet::from([chosen])),
@@ -45,18 +46,18 @@ impl RemoteStore {
         self.chosen.is_some()
     }
 
-    /// Replaces the connection, with the replies that were not read.
+    /// Opens a fresh connection, discarding any unread replies.
     pub fn reconnect(&mut self) -> Result<()> {
         self.link = self.link.again()?;
         Ok(())
     }
 
-    /// Uses another database from now on.
+    /// Switches to another database.
     pub fn select(&mut self, database: u64) -> Result<()> {
         self.link.select(database)
     }
 
-    /// The libraries, unless the user has chosen a database.
+    /// Returns the server's function libraries, or none if the user selected a single database.
     pub fn libraries(&mut self) -> Result<Vec<Entry>> {
         match self.chosen {
             None => across_failovers(&mut self.link, |link, _| catalog::libraries(link)),
@@ -81,7 +82,8 @@ impl RemoteStore {
             let value = bytes("GET", reply, self.link.name())?;
             return Ok(value.map(|value| Record::string(key.to_vec(), value, None)));
         }
-        // In a cluster, this also finds the node with the key.
+        // In a cluster, this request follows any redirection and so moves the connection to the
+        // node that owns the key.
         self.link.ask(&cmd("TYPE").arg(key), Effect::Reads)?;
         let times = self.times()?;
         let mut found = None;
@@ -162,7 +164,7 @@ impl RemoteStore {
         found.map(|reply| Ok(integer("EXISTS", reply, self.link.name())? > 0)).collect()
     }
 
-    /// The number of keys, or of those that begin with `prefix`.
+    /// Counts all keys, or only those that begin with `prefix`.
     pub fn count(&mut self, prefix: Option<&[u8]>) -> Result<u64> {
         across_failovers(&mut self.link, |link, _| {
             let mut count = 0;
@@ -178,15 +180,15 @@ impl RemoteStore {
         })
     }
 
-    /// The text of `INFO`: sections of `name:value` lines.
+    /// Returns the raw text of `INFO`, which consists of sections of `name:value` lines.
     pub fn info(&mut self) -> Result<String> {
         let reply = self.link.ask(&cmd("INFO"), Effect::Reads)?;
         let text = bytes("INFO", reply, self.link.name())?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Calls `each` once for every key of the query. If values are requested, those of unknown types
-    /// are skipped. Returns the number of skipped keys.
+    /// Calls `each` once for every key that matches the query. If values are requested, keys of
+    /// unknown types are skipped. Returns the number of skipped keys.
     pub fn list(
         &mut self,
         query: &Query<'_>,
@@ -203,7 +205,8 @@ impl RemoteStore {
         Ok(left_out)
     }
 
-    /// Calls `each` once for every key of the query, including those whose values cannot be read.
+    /// Calls `each` once for every key that matches the query, including keys whose values cannot
+    /// be read.
     pub fn list_items(
         &mut self,
         query: &Query<'_>,
@@ -237,8 +240,9 @@ fn count_prefix(link: &mut Link, prefix: &[u8], seen: &mut Seen) -> Result<u64> 
     Ok(count)
 }
 
-/// Calls `each` for the keys of one node that exist and are not in `seen`. A key enters `seen` only
-/// then, so the next scan reads those that a failover has interrupted.
+/// Calls `each` for every key on one node that is not yet in `seen`. A key is marked as seen only
+/// when it is delivered, so a scan that is retried after a failover picks up the keys that were
+/// interrupted.
 fn list_node(
     link: &mut Link,
     query: &Query<'_>,
@@ -295,7 +299,8 @@ fn list_keys(
     Ok(Flow::Continue)
 }
 
-/// The names of the search indexes of a server. None if it has no search, or does not show them.
+/// Returns the names of the server's search indexes. The list is empty if the server lacks search
+/// or refuses to list them.
 pub fn search_indexes(link: &mut Link) -> Result<Vec<Vec<u8>>> {
     Ok(SearchIndex::names(&link.try_ask(&cmd("FT._LIST"), Effect::Reads)?))
 }

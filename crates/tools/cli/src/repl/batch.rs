@@ -1,4 +1,5 @@
-//! Commands without a prompt: one from the arguments, or the lines of standard input.
+//! Runs commands non-interactively, either one from the command line or one per line of standard
+//! input.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// Sends one command. Connects if there is no connection.
+    /// Sends a command the requested number of times, connecting first if necessary.
     pub fn repeat(&mut self, words: &[Vec<u8>], repeat: Repeat) -> Result<()> {
         for sent in (0..).take_while(|sent| repeat != Repeat::Times(*sent)) {
             if sent > 0 {
@@ -48,7 +49,8 @@ impl Batch<'_> {
                 Some(words) if words.is_empty() => {}
                 Some(words) if is_farewell(&words) => break,
                 Some(words) => self.line(&words)?,
-                // The transaction would lack a command. The server drops it with the connection.
+                // Stop rather than run a transaction with a command missing. The server discards it
+                // when the connection closes.
                 None if self.session.is_in_transaction() => {
                     let problem = "a quote is not closed; the transaction was not run";
                     return Err(Failure::new(Exit::Input, format!("<stdin>:{number}: {problem}")));
@@ -69,7 +71,8 @@ impl Batch<'_> {
         self.tolerate(outcome)
     }
 
-    /// `redis-cli` prints a failure and continues with the next line.
+    /// In `redis-cli` mode, prints a failure and suppresses it, so that processing continues with
+    /// the next line.
     fn tolerate(&self, outcome: Result<()>) -> Result<()> {
         match outcome {
             Err(Failure::Reported { message, .. })

@@ -8,29 +8,30 @@ use super::syntax::{self, Argument, Kind};
 use crate::failure::Result;
 use crate::remote::{Effect, Link};
 
-/// Commands of the prompt itself.
+/// Commands that the prompt handles locally.
 const OWN: [&str; 4] = ["clear", "exit", "help", "quit"];
 
-/// A command or a subcommand.
+/// The documentation of one command or subcommand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Documentation {
     summary: String,
     since: String,
     group: String,
     arguments: Vec<Argument>,
-    /// The subcommands by name, in lower case.
+    /// The subcommands, keyed by lowercase name.
     subcommands: BTreeMap<String, Documentation>,
 }
 
-/// The commands of a server by name, in lower case.
+/// Documentation for all of a server's commands, keyed by lowercase name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commands {
     commands: BTreeMap<String, Documentation>,
 }
 
 impl Commands {
-    /// Loads the documentation with `COMMAND DOCS`, or only the names if the server lacks it. The
-    /// result is empty if the server refuses. Fails if the connection breaks or times out.
+    /// Loads the documentation with `COMMAND DOCS`, falling back to just the command names if that
+    /// is unsupported. The result is empty if the server rejects both requests. Fails if the
+    /// connection breaks or times out.
     pub fn of(link: &mut Link) -> Result<Commands> {
         let ask = |link: &mut Link, name: &str| -> Result<Value> {
             link.try_ask(&cmd("COMMAND").arg(name), Effect::Reads)
@@ -59,7 +60,8 @@ impl Commands {
         Commands { commands: named.collect() }
     }
 
-    /// Where the word at the cursor begins, and its completions. `line` ends at the cursor.
+    /// Returns the start offset of the word at the cursor and its possible completions. `line` is
+    /// the text up to the cursor.
     pub fn complete(&self, line: &str) -> (usize, Vec<String>) {
         let start = line.rfind(char::is_whitespace).map_or(0, |space| space + 1);
         let (before, word) = line.split_at(start);
@@ -88,8 +90,8 @@ impl Commands {
         (start, candidates)
     }
 
-    /// The arguments that can follow `line`, or `None`. They begin with a space if `line` does not
-    /// end with one.
+    /// Returns a hint showing the arguments that can follow `line`, if any. The hint starts with a
+    /// space unless `line` already ends with one.
     pub fn hint(&self, line: &str) -> Option<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (documentation, used) = self.find(&words)?;
@@ -100,10 +102,12 @@ impl Commands {
         Some(if line.ends_with(char::is_whitespace) { hint } else { format!(" {hint}") })
     }
 
-    /// The help text for a command, or for all commands of a `@group`. `None` if there is none.
+    /// Returns the help text for a command, or for all commands in a `@group`. Returns `None` if
+    /// the topic is unknown.
     pub fn help(&self, words: &[&str]) -> Option<String> {
         if let Some(group) = words.first()?.strip_prefix('@') {
-            // The ACL category of Bloom filters has another name than their group.
+            // Accept `@bloom`, the ACL category of Bloom filters, as an alias for their command
+            // group `bf`.
             let group = if group.eq_ignore_ascii_case("bloom") { "bf" } else { group };
             let members = self.commands.iter().filter(|(name, it)| {
                 !name.starts_with('@') && it.group.eq_ignore_ascii_case(group)
@@ -128,7 +132,8 @@ impl Commands {
         Some(help + "\n")
     }
 
-    /// The command or subcommand at the beginning of `words`, and the number of words in its name.
+    /// Looks up the command or subcommand at the start of `words`. Returns its documentation and
+    /// the number of words in its name.
     fn find(&self, words: &[&str]) -> Option<(&Documentation, usize)> {
         let command = self.commands.get(&words.first()?.to_ascii_lowercase())?;
         let subcommand =
@@ -153,7 +158,7 @@ impl Documentation {
                 "subcommands" => {
                     documentation.subcommands = pairs(value)
                         .map(|(name, docs)| {
-                            // The name includes that of the command: config|get.
+                            // Strip the parent command from a subcommand name such as `config|get`.
                             let name = name.rsplit('|').next().unwrap_or_default().to_owned();
                             (name, Documentation::of(docs))
                         })
@@ -185,7 +190,7 @@ impl Documentation {
 
 // --- the replies ---
 
-/// The fields of a map. RESP2 sends them as an array.
+/// Iterates over the entries of a map reply, which RESP2 sends as a flat array.
 fn pairs(value: &Value) -> Box<dyn Iterator<Item = (String, &Value)> + '_> {
     match value {
         Value::Map(pairs) => {
@@ -230,7 +235,8 @@ fn argument(value: &Value) -> Argument {
     let mut parts = Vec::new();
     for (field, value) in pairs(value) {
         match field.as_str() {
-            // `display_text` follows `name` and replaces it.
+            // When present, `display_text` comes after `name` in the reply and therefore overrides
+            // it.
             "name" | "display_text" => argument.name = text(value).unwrap_or_default(),
             "token" => argument.token = text(value),
             "type" => kind = text(value).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! The output formats.
+//! The formats in which server replies can be printed.
 //!
 //! ```text
 //! formatted: 1) "a"        raw: a        csv: "a",1,NULL        json: ["a",1,null]
@@ -17,19 +17,19 @@ use super::render;
 use super::words::quoted;
 use crate::remote::Dialect;
 
-/// The format of replies.
+/// The output format for server replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// For people, as printed to a terminal.
+    /// Human-readable output, as shown on a terminal.
     Formatted,
-    /// Unformatted.
+    /// Raw values with configurable delimiters, and no quoting or numbering.
     Raw {
         between_values: Vec<u8>,
         after_reply: Vec<u8>,
     },
     Csv,
     Json,
-    /// JSON in ASCII: other bytes are written as `\xHH`.
+    /// ASCII-only JSON, in which other bytes are escaped as `\xHH`.
     QuotedJson,
 }
 
@@ -38,12 +38,12 @@ impl Form {
         Form::Raw { between_values: b"\n".to_vec(), after_reply: b"\n".to_vec() }
     }
 
-    /// The reply to the command `words`, as it is printed.
+    /// Formats `value`, the reply to the command `words`, for printing.
     pub fn show(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
         let mut bytes = Vec::new();
         let is_plain = render::is_plain(words);
         match (self, dialect) {
-            // Such texts end with a newline of their own.
+            // Plain-text replies such as `INFO` already end with a newline, so none is added.
             (_, Dialect::RedisCli) if is_plain => {
                 raw(value, b"\n", dialect, &mut bytes);
                 return if *self == Form::Formatted { render::printable(&bytes) } else { bytes };
@@ -68,7 +68,7 @@ impl Form {
     }
 }
 
-/// The elements of a list; `None` for other values.
+/// Returns the elements of an array, set or push message, or `None` for any other value.
 fn elements(value: &Value) -> Option<Vec<Cow<'_, Value>>> {
     match value {
         Value::Array(values) | Value::Set(values) => {
@@ -82,7 +82,7 @@ fn elements(value: &Value) -> Option<Vec<Cow<'_, Value>>> {
     }
 }
 
-/// Appends all items with `show`, and `between` in between.
+/// Appends each item using `show`, separated by `between`.
 fn join<T>(
     items: impl IntoIterator<Item = T>,
     between: &[u8],
@@ -138,7 +138,8 @@ fn csv(value: &Value, bytes: &mut Vec<u8>) {
     }
 }
 
-/// The JSON of `redis-cli`, which is invalid if a reply is an error or not UTF-8.
+/// Appends `value` as JSON the way `redis-cli` does. The output is not valid JSON if the reply is
+/// an error or is not UTF-8.
 fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
     if let Some(values) = elements(value) {
         bytes.push(b'[');
@@ -149,7 +150,7 @@ fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
         Value::Map(pairs) => {
             bytes.push(b'{');
             join(pairs, b",", bytes, |(key, value), bytes| {
-                // The names of JSON are strings.
+                // Convert every map key to text, because JSON object keys must be strings.
                 json_string(&text(key), form, bytes);
                 bytes.push(b':');
                 json(value, form, bytes);
@@ -169,7 +170,8 @@ fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
     }
 }
 
-/// Appends a JSON string. Bytes that are not UTF-8 stay as they are, except in quoted JSON.
+/// Appends a JSON string. Invalid UTF-8 is passed through unchanged, except in the quoted JSON
+/// format.
 fn json_string(string: &[u8], form: &Form, bytes: &mut Vec<u8>) {
     let escaped;
     let string = if *form == Form::QuotedJson {
@@ -194,7 +196,7 @@ fn json_string(string: &[u8], form: &Form, bytes: &mut Vec<u8>) {
     bytes.push(b'"');
 }
 
-/// The JSON of `aryavarth cli`, which is always valid.
+/// Converts a reply to the JSON printed by `aryavarth cli`, which is always valid.
 fn to_json(value: &Value) -> Json {
     match value {
         Value::Null => Json::Null,
@@ -204,7 +206,7 @@ fn to_json(value: &Value) -> Json {
             Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
         },
         Value::Integer(number) => json!(number),
-        // JSON has no infinities.
+        // JSON cannot represent non-finite numbers, so write them as strings.
         Value::Double(number) if !number.is_finite() => json!(number.to_string()),
         Value::Double(number) => json!(number),
         Value::Boolean(truth) => json!(truth),
@@ -229,7 +231,7 @@ fn object(pairs: &[(Value, Value)]) -> Json {
     Json::Object(fields.collect::<Map<_, _>>())
 }
 
-/// A scalar without quotes.
+/// Returns the unquoted text of a scalar value.
 fn text(value: &Value) -> Vec<u8> {
     match value {
         Value::Bulk(bytes) => bytes.clone(),
@@ -250,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    /// What `redis-cli` 7.0 prints for the same replies.
+    /// The expected strings are what `redis-cli` 7.0 prints for the same replies.
     #[test]
     fn replies_look_as_in_redis_cli() {
         let nested =

@@ -1,14 +1,15 @@
-//! The history of the prompt.
+//! Persistent command history for the interactive prompt.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use super::words::split;
 
-/// Maximum number of lines.
+/// Maximum number of lines kept in the history.
 pub const LENGTH: usize = 1000;
 
-/// The history file. `None` if `HOME` is not set.
+/// Returns the path of the history file, or `None` if neither `XDG_STATE_HOME` nor `HOME` is
+/// usable.
 pub fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let set = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").filter(|path| path.is_absolute());
@@ -16,17 +17,19 @@ pub fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     Some(state.join("aryavarth").join("history"))
 }
 
-/// Whether a line may contain a password. Such lines are not saved.
+/// Returns whether a line may contain a password, in which case it must not be saved to the
+/// history.
 pub fn is_secret(line: &str) -> bool {
     let words: Vec<String> = match split(line) {
         Some(words) => {
             words.iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect()
         }
-        // A quote is missing. Splitting at spaces is sufficient here.
+        // If a quote is unbalanced, splitting on whitespace is good enough to recognize the
+        // command.
         None => line.split_whitespace().map(str::to_ascii_lowercase).collect(),
     };
     let mut words = words.iter().map(String::as_str).peekable();
-    // A number of repetitions.
+    // Skip a leading repeat count, as in `3 AUTH x`.
     words.next_if(|word| word.parse::<u64>().is_ok());
     let mut rest = words.clone().skip(1);
     match words.next() {

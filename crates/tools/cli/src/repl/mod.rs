@@ -1,11 +1,13 @@
-//! Sends the commands that a user writes, for `aryavarth cli` and for `redis-cli`.
+//! The command runner and interactive prompt shared by `aryavarth cli` and the `redis-cli`
+//! emulation.
 //!
 //! ```text
 //! batch (arguments, standard input) ──┬─▶ words ─▶ session ─▶ printer ─▶ forms ─▶ standard output
 //! prompt (complete, syntax, history) ─┘
 //! ```
 //!
-//! Where the two programs differ, the code asks for the [`Dialect`](crate::remote::Dialect).
+//! Wherever the two programs behave differently, the code checks the
+//! [`Dialect`](crate::remote::Dialect).
 
 mod batch;
 mod complete;

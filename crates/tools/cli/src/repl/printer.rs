@@ -1,4 +1,4 @@
-//! Prints replies and remarks.
+//! Prints server replies and informational messages.
 
 use std::io::{self, IsTerminal};
 
@@ -16,7 +16,7 @@ use crate::remote::Dialect;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
     Print,
-    /// The command fails with this error.
+    /// Treat the error reply as a failure of the whole program.
     Fail,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Printer<'a> {
         self.remark("Reading messages... (press Ctrl-C to quit)")
     }
 
-    /// Reports a line of standard input with an open quote.
+    /// Reports that line `number` of standard input was skipped because of an unclosed quote.
     pub(super) fn skipped(&mut self, number: u64) -> Result<()> {
         self.has_failed = true;
         if self.dialect == Dialect::RedisCli {
@@ -92,7 +92,7 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Whether a reply is an error or contains one, as that of `EXEC` may.
+/// Returns whether a reply is an error or contains one, as the reply to `EXEC` can.
 fn has_error(value: &Value) -> bool {
     match value {
         Value::Error(_) => true,

@@ -1,4 +1,4 @@
-//! The prompt: edits and completes lines, sends commands and prints replies.
+//! The interactive prompt, with line editing, completion and history.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ impl Completer for Assistant {
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<String>)> {
         let (start, mut candidates) = self.commands.complete(&line[..position]);
-        // Adds a space, so that the user can type the arguments.
+        // If the completion is unique, append a space so that the user can start typing arguments.
         if let [only] = &mut candidates[..] {
             only.push(' ');
         }
@@ -91,21 +91,23 @@ impl Highlighter for Assistant {
     }
 }
 
-/// What the prompt does after a line.
+/// Whether the prompt reads another line or exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Line,
     Leave,
 }
 
-/// Makes Ctrl-C end the wait for a reply instead of the program.
+/// Installs a handler so that Ctrl-C cancels the wait for a reply instead of terminating the
+/// program.
 fn catch_interrupts(interrupted: Arc<AtomicBool>) -> Result<()> {
     signal_hook::flag::register(signal_hook::consts::SIGINT, interrupted)
         .map(drop)
         .map_err(|error| Failure::new(Exit::Io, format!("cannot catch Ctrl-C: {error}")))
 }
 
-/// Reads and runs lines until the user leaves. The prompt is the same under both names.
+/// Runs the interactive prompt until the user exits. It behaves the same for `aryavarth cli` and
+/// `redis-cli`.
 pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
     let dialect = Dialect::Aryavarth;
     let session =
@@ -119,11 +121,12 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
         .build();
     let mut editor: Editor<Assistant, FileHistory> =
         Editor::with_config(config).map_err(|error| broken(&error))?;
-    // After the line editor is created, as it installs a signal handler, too.
+    // Install the Ctrl-C handler after creating the line editor, which installs a signal handler of
+    // its own.
     catch_interrupts(session.interrupt_flag())?;
     let place = history_file();
     if let Some(place) = &place {
-        // The file does not exist at the first start.
+        // Ignore errors, because the history file does not exist on first use.
         let _ = editor.load_history(place);
     }
     let first = session.connect();
@@ -147,7 +150,8 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
                 remember(&mut editor, line, place.as_ref());
             }
             let commands = editor.helper().map(|assistant| &assistant.commands);
-            // A user who has logged in may see more commands.
+            // Reload an empty command list after a login, because the server may only reveal it to
+            // authenticated users.
             is_known &= !(is_login(line) && commands.is_some_and(Commands::is_empty));
             let next = obey(line, commands, session, printer)?;
             if next == Next::Leave {
@@ -168,7 +172,8 @@ fn history_file() -> Option<PathBuf> {
 fn remember(editor: &mut Editor<Assistant, FileHistory>, line: &str, place: Option<&PathBuf>) {
     let is_new = editor.add_history_entry(line).unwrap_or(false);
     if let Some(place) = place.filter(|_| is_new) {
-        // Saved at once, as the terminal may be closed at any time. Errors are ignored.
+        // Save the line immediately, because the terminal may be closed at any time. Errors are
+        // ignored.
         let _ = editor.append_history(place);
     }
 }
@@ -178,7 +183,7 @@ fn is_login(line: &str) -> bool {
     name.eq_ignore_ascii_case("auth") || name.eq_ignore_ascii_case("hello")
 }
 
-/// Runs a line.
+/// Executes one input line, either locally (`help`, `exit`) or by sending it to the server.
 fn obey(
     line: &str,
     commands: Option<&Commands>,
@@ -203,7 +208,8 @@ fn obey(
         Some(times @ 1..) => (times, &words[1..]),
         _ => (1, &words[..]),
     };
-    // Ctrl-C at the prompt cancels only the line.
+    // Clear the interrupt flag, so that an earlier Ctrl-C at the prompt does not cancel this
+    // command.
     session.was_interrupted();
     for _ in 0..times {
         if !is_ready(session, printer)? {
@@ -235,7 +241,7 @@ fn help(words: &[Vec<u8>], commands: Option<&Commands>) -> String {
     found.unwrap_or_else(|| format!("The server has no help for {}", words.join(" ")))
 }
 
-/// Connects if there is no connection.
+/// Reconnects if necessary, and returns whether the next command may be sent.
 fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
     let was_in_transaction = session.is_in_transaction();
     if session.is_connected() {
@@ -251,11 +257,11 @@ fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
             "The transaction was lost with the old connection, and the command was not sent.",
         )?;
     }
-    // Commands of the lost transaction must not run outside it.
+    // A command that was meant for the lost transaction must not run outside it.
     Ok(is_connected && !was_in_transaction)
 }
 
-/// Prints why there is no connection, or why the login failed.
+/// Prints any connection or authentication error, and returns whether a connection is available.
 fn report_connection(
     session: &mut Session,
     connected: Result<()>,
@@ -265,7 +271,7 @@ fn report_connection(
         Ok(()) => Ok(true),
         Err(failure) if failure.is(Exit::Refused) => {
             complain(failure, printer)?;
-            // `AUTH` needs a connection, even if the login was refused.
+            // Reconnect without credentials, so that the user can try `AUTH` manually.
             Ok(session.connect_as_nobody().is_ok())
         }
         Err(failure) => {
@@ -275,7 +281,7 @@ fn report_connection(
     }
 }
 
-/// Prints an error and continues.
+/// Prints an error without leaving the prompt.
 fn complain(failure: Failure, printer: &mut Printer<'_>) -> Result<()> {
     match failure {
         Failure::Reported { message, .. } => {

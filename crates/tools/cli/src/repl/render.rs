@@ -4,7 +4,7 @@ use aryavarth_resp::Value;
 
 use super::words::quote;
 
-/// Commands whose reply is text with lines of its own.
+/// Commands that reply with preformatted multi-line text, which is printed without quoting.
 const PLAIN: [&[&str]; 10] = [
     &["info"],
     &["lolwut"],
@@ -18,15 +18,15 @@ const PLAIN: [&[&str]; 10] = [
     &["debug", "htstats"],
 ];
 
-/// A reply with a newline at the end.
+/// Formats a reply in human-readable form, ending with a newline.
 pub fn for_people(value: &Value) -> String {
     let mut text = String::new();
     formatted(value, "", &mut text);
     text
 }
 
-/// Escapes control characters, with which a reply could change what a terminal shows, or type into
-/// it. Line breaks and tabs stay.
+/// Escapes control characters, which a reply could use to manipulate the terminal or inject input.
+/// Line breaks and tabs are preserved.
 pub fn printable(bytes: &[u8]) -> Vec<u8> {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -48,7 +48,7 @@ fn escape(text: &str, shown: &mut String) {
     }
 }
 
-/// Whether the reply to a command is text with lines of its own.
+/// Returns whether the command replies with preformatted text, as `INFO` does.
 pub fn is_plain(words: &[Vec<u8>]) -> bool {
     PLAIN.iter().any(|names| {
         words.len() >= names.len()
@@ -94,7 +94,8 @@ fn formatted(value: &Value, prefix: &str, text: &mut String) {
     }
 }
 
-/// The format of a collection.
+/// How one kind of collection is displayed: the character after each element number, and the text
+/// for an empty collection.
 #[derive(Clone, Copy)]
 struct Look {
     separator: char,
@@ -142,7 +143,7 @@ fn map(pairs: &[(Value, Value)], prefix: &str, text: &mut String) {
     }
 }
 
-/// Whether a value is printed as numbered lines.
+/// Returns whether a value is printed as a numbered list.
 fn is_numbered(value: &Value) -> bool {
     match value {
         Value::Array(values) | Value::Set(values) => !values.is_empty(),
@@ -151,14 +152,15 @@ fn is_numbered(value: &Value) -> bool {
     }
 }
 
-/// The width of the largest number, and the prefix of nested lines.
+/// Returns the width needed for element numbers, and the indentation for nested lines.
 fn indentation(length: usize, prefix: &str) -> (usize, String) {
     let width = length.to_string().len();
     (width, format!("{prefix}{}", " ".repeat(width + 2)))
 }
 
 fn number(index: usize, width: usize, look: Look, prefix: &str, text: &mut String) {
-    // The first line follows the number of the enclosing element.
+    // The first element needs no indentation, because it continues the line of the enclosing
+    // element.
     let prefix = if index == 0 { "" } else { prefix };
     text.push_str(&format!("{prefix}{:width$}{} ", index + 1, look.separator));
 }

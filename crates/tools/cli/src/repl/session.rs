@@ -1,11 +1,11 @@
-//! A connection to a server, with its login, database and protocol.
+//! A client session that remembers its credentials, database and protocol across reconnects.
 //!
 //! Invariants:
-//! - A command is never sent twice. If the connection breaks before the reply, the outcome is
-//!   unknown, and the error says so. If a node of a cluster answers `MOVED`, it has not run the
-//!   command, so the command is sent to the other node, to which the session then belongs.
-//! - After a reconnect, the login, the database and the protocol are the same, but a transaction is
-//!   lost. `redis-cli` remembers only the database, not `AUTH` and `HELLO`.
+//! - A command is never executed twice. If the connection breaks before the reply arrives, the
+//!   error reports that the outcome is unknown. A command is resent only after `MOVED`, which
+//!   guarantees that it did not run, and the session then stays on the new node.
+//! - A reconnect restores the credentials, database and protocol, but an open transaction is lost.
+//!   In `redis-cli` mode, only `SELECT` is remembered, and not `AUTH` or `HELLO`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,19 +19,19 @@ use super::printer::Printer;
 use crate::failure::Result;
 use crate::remote::{Dialect, Effect, Endpoint, Link, Protocol};
 
-/// Delay between two checks for Ctrl-C during a wait for a reply.
+/// How often to check for Ctrl-C while waiting for a reply.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for the documentation of the commands.
+/// Timeout for fetching the server's command documentation.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What happens if a node answers `MOVED`.
+/// Whether a `MOVED` redirection is followed or printed as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnMoved {
     Follow,
     Print,
 }
 
-/// The result of a command.
+/// How the wait for a command's reply ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Answered,
@@ -42,7 +42,7 @@ pub enum End {
 /// The result of a command on one node.
 enum Asked {
     Ended(End),
-    /// Another node has the keys.
+    /// The node redirected the command to this address.
     Elsewhere(NodeAddress),
 }
 
@@ -53,14 +53,14 @@ pub struct Session {
     on_moved: OnMoved,
     /// Whether a transaction is open.
     in_transaction: bool,
-    /// Set by Ctrl-C. The code that reads it resets it.
+    /// Set by the Ctrl-C handler, and cleared when it is read.
     interrupted: Arc<AtomicBool>,
     /// Timeout for replies. `None` waits until Ctrl-C.
     timeout: Option<Duration>,
 }
 
 impl Session {
-    /// A session that is not connected yet. `timeout` applies to commands that do not block.
+    /// Creates a session without connecting yet. `timeout` applies only to non-blocking commands.
     pub fn new(endpoint: Endpoint, on_moved: OnMoved, timeout: Option<Duration>) -> Session {
         let link = None;
         let in_transaction = false;
@@ -72,12 +72,12 @@ impl Session {
         self.endpoint.dialect
     }
 
-    /// The flag that ends the wait for a reply.
+    /// Returns the flag that cancels the wait for a reply when it is set.
     pub fn interrupt_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.interrupted)
     }
 
-    /// The text of the prompt.
+    /// Returns the prompt string, which shows the address, the database and any open transaction.
     pub fn prompt(&self) -> String {
         if self.link.is_none() {
             return "not connected> ".to_owned();
@@ -90,26 +90,28 @@ impl Session {
         format!("{}{database}{transaction}> ", self.endpoint.address)
     }
 
-    /// The name of the server in messages.
+    /// Returns the server's name for use in messages.
     pub fn name(&self) -> String {
         self.endpoint.address.to_string()
     }
 
-    /// The documentation of the server's commands. `None` without a connection.
+    /// Fetches the documentation of the server's commands. Returns `None` if the session is not
+    /// connected.
     pub fn commands(&mut self) -> Option<Commands> {
         let link = self.link.as_mut()?;
         link.set_timeout(Some(TIMEOUT));
         let commands = Commands::of(link);
         link.set_timeout(Some(POLL_INTERVAL));
-        // A late reply must not be taken for that of the next command.
+        // Disconnect after an error, so that a late reply is not mistaken for the reply to the next
+        // command.
         if commands.is_err() {
             self.hang_up();
         }
         Some(commands.unwrap_or_default())
     }
 
-    /// Whether the connection is open, without waiting. If the server has closed it, it is dropped
-    /// with its transaction.
+    /// Checks, without blocking, whether the connection is still open. If the server has closed it,
+    /// the connection and any open transaction are discarded.
     pub fn is_connected(&mut self) -> bool {
         if self.link.as_ref().is_some_and(Link::is_closed) {
             self.hang_up();
@@ -121,13 +123,13 @@ impl Session {
         self.in_transaction
     }
 
-    /// Connects, logs in and chooses the protocol.
+    /// Opens a new connection, authenticates and negotiates the protocol.
     pub fn connect(&mut self) -> Result<()> {
         self.hang_up();
         self.link().map(drop)
     }
 
-    /// Connects if there is no connection.
+    /// Returns the current connection, opening one if necessary.
     fn link(&mut self) -> Result<&mut Link> {
         let link = match self.link.take() {
             Some(link) => link,
@@ -140,7 +142,7 @@ impl Session {
         Ok(self.link.insert(link))
     }
 
-    /// Connects without a login, after the server has refused it.
+    /// Connects without credentials. Used after the server has rejected them.
     pub fn connect_as_nobody(&mut self) -> Result<()> {
         self.endpoint.login = None;
         let protocol = std::mem::replace(&mut self.endpoint.protocol, Protocol::Resp2);
@@ -169,13 +171,13 @@ impl Session {
         }
     }
 
-    /// Whether Ctrl-C was pressed since the last call.
+    /// Returns whether Ctrl-C was pressed since the last call, and clears the flag.
     pub fn was_interrupted(&self) -> bool {
         self.interrupted.swap(false, Ordering::Relaxed)
     }
 
-    /// Continues with another node of the cluster. If it cannot be reached, the next connection
-    /// of `aryavarth cli` goes to the old one.
+    /// Moves the session to another cluster node. If that node is unreachable, `aryavarth cli`
+    /// falls back to the previous node for its next connection.
     fn go_to(&mut self, place: &NodeAddress) -> Result<()> {
         let there = self.endpoint.at(place);
         let here = std::mem::replace(&mut self.endpoint, there);
@@ -186,7 +188,8 @@ impl Session {
         connected
     }
 
-    /// The node to which the command is sent after this error.
+    /// Returns the node to resend the command to, if `error` is a redirection that should be
+    /// followed.
     fn redirection(&self, error: &ErrorReply, moves: &mut Moves) -> Option<NodeAddress> {
         match self.dialect() {
             _ if self.on_moved == OnMoved::Print || self.in_transaction => None,
@@ -205,7 +208,8 @@ impl Session {
         if let Err(broken) = self.link()?.send(&words.iter().collect::<Command>().packed()) {
             return self.fail(&broken, Effect::Reads);
         }
-        // At zero, the command has become a stream of messages.
+        // Counts the outstanding replies. Once it reaches zero, the connection only streams
+        // messages, as after `SUBSCRIBE` or `MONITOR`.
         let mut left = expected_replies(words);
         let since = Instant::now();
         let timeout = self.timeout.filter(|_| !may_block(words));
@@ -243,7 +247,8 @@ impl Session {
                 Err(broken) => return self.fail(&broken, effect(words)),
             }
             if self.was_interrupted() {
-                // Replies may still arrive, so the connection cannot be used for other commands.
+                // Reconnect, because replies to the interrupted command may still arrive on the old
+                // connection.
                 self.connect()?;
                 return Ok(Asked::Ended(End::Interrupted));
             }
@@ -256,7 +261,8 @@ impl Session {
         Err(failure)
     }
 
-    /// Updates the state of the session after a command.
+    /// Tracks changes that a command makes to the connection state, such as `SELECT`, `AUTH` or
+    /// `MULTI`.
     fn learn(&mut self, words: &[Vec<u8>], reply: &Value) {
         let is_done = reply.is_ok();
         let lowered = lowered(words);
@@ -279,7 +285,7 @@ impl Session {
                 self.endpoint.protocol =
                     if version == "3" { Protocol::Resp3 } else { Protocol::Resp2 };
                 if let Some(at) = rest.iter().position(|word| *word == "auth") {
-                    // AUTH follows HELLO and the version.
+                    // The offset of 3 skips `HELLO`, the version and the `AUTH` keyword.
                     self.endpoint.login = words.get(at + 3..at + 5).and_then(login);
                 }
             }
@@ -288,8 +294,8 @@ impl Session {
     }
 }
 
-/// Whether a command can take longer than any timeout: it blocks, or its time depends on the number
-/// of keys.
+/// Returns whether a command is exempt from the reply timeout, because it blocks or its run time
+/// depends on the number of keys.
 fn may_block(words: &[Vec<u8>]) -> bool {
     let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     matches!(&name[..], b"wait" | b"waitaof" | b"xread" | b"xreadgroup")
@@ -299,7 +305,8 @@ fn may_block(words: &[Vec<u8>]) -> bool {
         || matches!(&name[..], b"bzpopmin" | b"bzpopmax" | b"bzmove")
 }
 
-/// Words in lower case, to compare names and options. `None` if they are not text.
+/// Converts arguments to lowercase strings for case-insensitive matching. Invalid UTF-8 is
+/// replaced.
 fn lowered(words: &[Vec<u8>]) -> Vec<String> {
     words.iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect()
 }
@@ -313,8 +320,8 @@ fn login(words: &[Vec<u8>]) -> Option<Login> {
     }
 }
 
-/// Whether a command only reads, so that a lost reply has no consequences. Only the most common
-/// commands are listed.
+/// Classifies a command as a read, for which a lost reply is harmless, or as a possible write. Only
+/// the most common read commands are recognized.
 fn effect(words: &[Vec<u8>]) -> Effect {
     const READING: [&str; 18] = [
         "get",
@@ -350,12 +357,14 @@ fn is_named(words: &[Vec<u8>], names: &[&str]) -> bool {
 
 const SUBSCRIBING: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
 
-/// Number of replies: a subscription has one for each channel.
+/// Returns the number of replies to expect: one per channel for subscribe commands, and otherwise
+/// one.
 fn expected_replies(words: &[Vec<u8>]) -> usize {
     if is_named(words, &SUBSCRIBING) { (words.len() - 1).max(1) } else { 1 }
 }
 
-/// Whether more replies follow `reply`.
+/// Returns whether `reply` starts an unbounded stream of messages, as after a successful
+/// `SUBSCRIBE` or `MONITOR`.
 fn is_endless(words: &[Vec<u8>], reply: &Value) -> bool {
     match reply {
         Value::Error(_) => false,
@@ -364,8 +373,8 @@ fn is_endless(words: &[Vec<u8>], reply: &Value) -> bool {
     }
 }
 
-/// Whether a push message is not the reply to a command. Subscriptions are confirmed by push
-/// messages, too.
+/// Returns whether `value` is an unsolicited push message. Subscription confirmations are also
+/// pushes, but count as replies.
 fn is_message(value: &Value) -> bool {
     let confirms = |kind: &str| kind.ends_with("subscribe");
     matches!(value, Value::Push { kind, .. } if !confirms(kind))

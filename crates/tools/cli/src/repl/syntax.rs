@@ -1,4 +1,5 @@
-//! The arguments of a command as documented by the server, and those that can follow a typed line.
+//! Models a command's syntax as documented by the server, and computes which arguments can still
+//! follow a partially typed line.
 //!
 //! ```text
 //! SET key value [NX|XX] [GET] [EX seconds|PX milliseconds|KEEPTTL]
@@ -7,31 +8,31 @@
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A word that the user chooses.
+    /// An arbitrary value supplied by the user, such as a key.
     Value,
-    /// Only a token.
+    /// A keyword without a value, such as `NX`.
     Token,
-    /// One of these.
+    /// A choice of exactly one of the nested arguments.
     OneOf(Vec<Argument>),
-    /// All of these, in order.
+    /// A sequence of all the nested arguments, in order.
     Block(Vec<Argument>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
-    /// The name in the documentation.
+    /// The argument's name as shown in the documentation.
     pub name: String,
-    /// The word before the value.
+    /// The keyword that precedes the value, such as `EX`.
     pub token: Option<String>,
     pub kind: Kind,
     pub is_optional: bool,
     pub is_multiple: bool,
-    /// Whether each repetition needs the token.
+    /// Whether the keyword must be repeated before each value.
     pub repeats_token: bool,
 }
 
 impl Argument {
-    /// The argument as documented, with brackets.
+    /// Formats the argument in documentation syntax, with brackets around optional parts.
     pub fn text(&self) -> String {
         let once = self.once();
         let text = match (self.is_multiple, &self.token) {
@@ -61,7 +62,7 @@ impl Argument {
         }
     }
 
-    /// The arguments that follow `word` if it is a token of this argument.
+    /// If `word` is one of this argument's keywords, returns the arguments that must follow it.
     fn after_token(&self, word: &str) -> Option<Vec<Argument>> {
         if self.token.as_ref().is_some_and(|token| token.eq_ignore_ascii_case(word)) {
             return Some(match &self.kind {
@@ -83,12 +84,12 @@ impl Argument {
         }
     }
 
-    /// The required value.
+    /// Returns this argument as a mandatory value without its keyword.
     fn plain(&self) -> Argument {
         Argument { token: None, is_optional: false, ..self.clone() }
     }
 
-    /// Whether it begins with a word that the user chooses.
+    /// Returns whether the argument can start with an arbitrary value rather than a keyword.
     fn takes_any_word(&self) -> bool {
         match (&self.token, &self.kind) {
             (Some(_), _) | (None, Kind::Token) => false,
@@ -98,7 +99,7 @@ impl Argument {
         }
     }
 
-    /// What remains after the first word.
+    /// Returns what remains of this argument once its first value has been typed.
     fn after_any_word(&self) -> Vec<Argument> {
         let mut left = match &self.kind {
             Kind::Block(parts) => match parts.split_first() {
@@ -122,12 +123,12 @@ fn joined(arguments: &[Argument], separator: &str) -> String {
     arguments.iter().map(Argument::text).collect::<Vec<_>>().join(separator)
 }
 
-/// All arguments as documented.
+/// Formats a complete argument list in documentation syntax.
 pub fn text(arguments: &[Argument]) -> String {
     joined(arguments, " ")
 }
 
-/// The arguments that can follow `words`.
+/// Formats the arguments that can still follow the already typed `words`.
 pub fn remaining<'a>(arguments: &[Argument], words: impl Iterator<Item = &'a str>) -> String {
     let mut left = arguments.to_vec();
     for word in words {
@@ -135,7 +136,7 @@ pub fn remaining<'a>(arguments: &[Argument], words: impl Iterator<Item = &'a str
             .iter()
             .enumerate()
             .find_map(|(index, argument)| argument.after_token(word).map(|after| (index, after)));
-        // Options may have any order, but follow all required arguments.
+        // Options may appear in any order, but only after all required positional arguments.
         let must =
             left.iter().position(|argument| !argument.is_optional && argument.token.is_none());
         let any = left.iter().position(Argument::takes_any_word);
@@ -161,7 +162,7 @@ pub fn remaining<'a>(arguments: &[Argument], words: impl Iterator<Item = &'a str
     left.iter().map(again).collect::<Vec<_>>().join(" ")
 }
 
-/// Formats an argument that may have been given already: `[key ...]`.
+/// Formats an argument for a hint, shortening an optional repeatable value to `[key ...]`.
 fn again(argument: &Argument) -> String {
     if argument.is_multiple && argument.is_optional && argument.token.is_none() {
         return format!("[{} ...]", argument.once());

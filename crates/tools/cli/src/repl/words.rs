@@ -1,40 +1,43 @@
-//! Splits a line into words by the rules of `redis-cli`.
+//! Splits a line into arguments, following the quoting rules of `redis-cli`.
 //!
 //! ```text
 //! SET k "two words\x00\n" 'it\'s'  ─▶  SET, k, two words<0><newline>, it's
 //! ```
 //!
-//! Double quotes allow the escapes `\n \r \t \b \a`, `\xHH`, and a backslash before any other byte.
-//! Single quotes allow only `\'`. A closing quote must end the word.
+//! Double quotes support the escapes `\n \r \t \b \a` and `\xHH`, and a backslash before any other
+//! byte yields that byte. Single quotes support only `\'`. A closing quote must be the end of the
+//! argument.
 
 use aryavarth_resp::split_inline;
 
-/// The words of `line`. `None` if a quote is not closed, or not followed by a space.
+/// Splits `line` into arguments. Returns `None` if a quote is unclosed or is not followed by
+/// whitespace.
 pub fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     split_bytes(line.as_bytes())
 }
 
-/// The words of a line that may not be UTF-8.
+/// Splits a line that need not be valid UTF-8 into arguments.
 pub fn split_bytes(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     split_inline(line, |word| words.push(word.to_vec())).ok()?;
     Some(words)
 }
 
-/// The number before a command, as in `3 PING`.
+/// Returns the repeat count that precedes a command, as in `3 PING`.
 pub fn repetitions(words: &[Vec<u8>]) -> Option<i64> {
     let [number, _, ..] = words else { return None };
     str::from_utf8(number).ok()?.parse().ok()
 }
 
-/// Bytes in double quotes, with escapes.
+/// Returns `bytes` as a double-quoted, escaped string.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::new();
     quote(bytes, &mut text);
     text
 }
 
-/// Appends `bytes` in double quotes, as `redis-cli` does. [`split`] gives the bytes back.
+/// Appends `bytes` as a double-quoted, escaped string, as `redis-cli` does. [`split`] reverses the
+/// encoding.
 pub fn quote(bytes: &[u8], text: &mut String) {
     text.push('"');
     for byte in bytes {

@@ -1,4 +1,5 @@
-//! The catalog of a store in a directory, where a server finds it.
+//! Reads and updates the catalog of function libraries and search indexes in a local store, in the
+//! form that a server expects.
 
 use aryavarth::KvStore;
 use aryavarth_query::Definition;
@@ -8,22 +9,22 @@ use aryavarth_types::catalog::{self, Entry, IfExists, MAX_BYTES};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Whether a catalog has an entry after it was added.
+/// The outcome of adding a function library or index definition to a catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Added {
     Yes,
-    /// A different entry has one of its names, and stays.
+    /// Nothing was added, because a different entry already uses the same name or alias.
     NameIsTaken,
 }
 
-/// The entries of a stored catalog, if there is one.
+/// Decodes a stored catalog. Returns an empty list if the store has none.
 pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<Entry>> {
     stored.map_or(Ok(Vec::new()), |stored| catalog::decode(&stored)).map_err(|error| {
         Failure::new(Exit::Corrupt, format!("the stored functions and indexes: {error}"))
     })
 }
 
-/// Fails with [`Exit::Input`] if the entry is an index that a server would refuse.
+/// Fails with [`Exit::Input`] if the entry is an index definition that a server would reject.
 pub fn check_index(entry: &Entry) -> Result<()> {
     let Entry::Index(index) = entry else { return Ok(()) };
     Definition::of_entry(index).map(drop).map_err(|error| {
@@ -34,7 +35,8 @@ pub fn check_index(entry: &Entry) -> Result<()> {
     })
 }
 
-/// Adds an entry by the rules of `FT._RESTORE`: an equal index gets further aliases.
+/// Adds a catalog entry following the rules of `FT._RESTORE`. If an identical index already exists,
+/// their aliases are merged.
 pub(super) fn add(store: &KvStore, entry: &Entry, if_exists: IfExists) -> Result<Added> {
     check_index(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;

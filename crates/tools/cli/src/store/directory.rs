@@ -1,4 +1,4 @@
-//! A store in a directory, and the keyspace that the command uses.
+//! An open local store, together with the keyspace that the command operates on.
 
 use aryavarth::{Keyspace, KeyspaceInfo, KvStore};
 use aryavarth_topology::replacement::Phase;
@@ -14,15 +14,15 @@ use crate::failure::{Failure, Result};
 pub struct Directory {
     pub store: KvStore,
     pub keyspace: Keyspace,
-    /// Whether the user has named the keyspace.
+    /// Whether the keyspace was selected explicitly with `--keyspace`.
     pub is_named: bool,
-    /// The large collections of all keyspaces.
+    /// Reassembles large collections from their elements, for any keyspace.
     pub large_collections: LargeCollections,
 }
 
 impl Directory {
-    /// Uses the default keyspace if `name` is `None`. Fails with [`Exit::NotFound`] if there is none
-    /// with this name.
+    /// Selects the keyspace `name`, or the default keyspace if it is `None`. Fails with
+    /// [`Exit::NotFound`] if there is no such keyspace.
     pub fn new(store: KvStore, name: Option<&str>) -> Result<Directory> {
         let large_collections = LargeCollections::of(&store)?;
         let Some(name) = name else {
@@ -35,7 +35,8 @@ impl Directory {
         Ok(Directory { store, keyspace, is_named: true, large_collections })
     }
 
-    /// All keyspaces but those that a server creates for large collections, changes and staged data.
+    /// Lists the user-visible keyspaces, omitting those that a server creates for large
+    /// collections, the change stream and staged data.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         let all = self.store.keyspaces().into_iter();
         let all = all.filter(|it| Database::staged_with_name(&it.name).is_none());
@@ -45,16 +46,18 @@ impl Directory {
     }
 }
 
-/// The keyspace with the change stream of a server.
+/// Returns the keyspace that holds a server's change stream, if the store has one.
 fn changes(store: &KvStore) -> Option<Keyspace> {
     store.keyspaces().iter().find(|keyspace| keyspace.name == CHANGES.name)?;
     let keyspace = store.keyspace(CHANGES.name, Keyspace::ordered()).ok()?;
-    // An application may have a keyspace with this name.
+    // Check the number too, because an application may have an unrelated keyspace with the same
+    // name.
     (keyspace.number() == CHANGES.number).then_some(keyspace)
 }
 
-/// Called before writes that no server records. The consumers of its changes then learn that some are missing,
-/// and neither the server nor its replicas resume their stream.
+/// Marks a gap in the change stream. Call this before writing directly to a server's store, so that
+/// consumers learn that changes are missing, and neither the server nor its replicas resume
+/// replication from a stale position.
 pub fn interrupt_changes(store: &KvStore) -> Result<()> {
     if let Some(keyspace) = changes(store) {
         keyspace.remove(changes_head(ShardId(1)))?;
@@ -63,13 +66,14 @@ pub fn interrupt_changes(store: &KvStore) -> Result<()> {
     Ok(())
 }
 
-/// The topology as a node of a cluster knew it last. `None` if the directory has no copy of it.
+/// Reads the last topology that a cluster node saved. Returns `None` if the directory has no copy.
 #[allow(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub fn saved_topology(store: &KvStore) -> Option<Topology> {
     Topology::decode(&std::fs::read(store.directory().join("cluster.topology")).ok()?).ok()
 }
 
-/// Fails if a server was stopped after it had begun to remove its old data, and before the new data was in place.
+/// Fails if a server was stopped midway through replacing its data: after it began removing the old
+/// data, but before the new data was in place.
 pub fn refuse_half_replaced(store: &KvStore) -> Result<()> {
     let name = Database::FIRST.staged().keyspace_name();
     let Some(known) = store.keyspaces().into_iter().find(|it| it.name == name) else {

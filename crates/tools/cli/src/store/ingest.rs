@@ -1,4 +1,4 @@
-//! Writes batches to a store without waiting for each of them.
+//! Pipelines batches of writes to a local store, a server or a cluster.
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
@@ -16,7 +16,8 @@ use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::remote::{ClusterIngest, RemoteIngest};
 
-/// Maximum number of batches in flight in a directory. One sync serves many of them.
+/// Maximum number of in-flight batches for a local store. A large window lets one sync cover many
+/// batches.
 const DIRECTORY_WINDOW: usize = 64;
 /// Maximum number of batches in flight to a server, to hide the network latency.
 const SERVER_WINDOW: usize = 4;
@@ -44,7 +45,7 @@ impl Batch {
         self.operations.is_empty()
     }
 
-    /// Length of keys and values, in bytes.
+    /// Returns the total size of the batch's keys and values, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -53,7 +54,8 @@ impl Batch {
         &self.operations
     }
 
-    /// The batch for the engine. Writes the elements of large collections before it.
+    /// Converts this batch to an engine `WriteBatch`. The elements of large collections are written
+    /// immediately, ahead of the batch.
     fn into_write_batch(self, directory: &Directory) -> aryavarth::Result<WriteBatch> {
         let mut batch = WriteBatch::new();
         for operation in self.operations {
@@ -81,12 +83,14 @@ fn write_elements(
     batch: &mut WriteBatch,
 ) -> aryavarth::Result<Option<(Vec<u8>, ValueTag)>> {
     let Directory { store, keyspace, is_named, .. } = directory;
-    // The server does not know keyspaces that the user has named.
+    // Do not split collections in an explicitly named keyspace, because the server does not manage
+    // such keyspaces.
     if *is_named || value.len() < SHORTEST_DIVIDED || tag == ValueTag::PLAIN || is_root(tag) {
         return Ok(None);
     }
     let Some(value_type) = ValueType::of(tag, value) else { return Ok(None) };
-    // An application may have a keyspace with this name.
+    // This fails if an application has its own keyspace with the same name. The value is then
+    // stored unsplit.
     let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
     let id = CollectionId::new(Slot::of(key), fastrand::u64(..));
@@ -123,26 +127,28 @@ impl RecordSink for DirectorySink {
 
 /// The result of a batch.
 pub struct Outcome {
-    /// Number of records.
+    /// Number of records in the batch.
     pub records: u64,
-    /// Length of keys and values, in bytes.
+    /// Total size of the batch's keys and values, in bytes.
     pub bytes: u64,
-    /// The records that a server refused, in their order, although it stored the others.
+    /// On success, the individual records that the server rejected, in batch order. All others were
+    /// stored.
     pub result: Result<Vec<Refused>>,
 }
 
-/// A record that a server refused.
+/// A record that the server rejected.
 #[derive(Debug)]
 pub struct Refused {
-    /// Number of records before it in its batch.
+    /// Zero-based position of the record in its batch.
     pub before: u64,
-    /// Whether its key or value is the reason, so that the server accepts other records.
+    /// Whether the record's own key or value caused the rejection, so that other records can still
+    /// succeed.
     pub is_unfit: bool,
-    /// Names the key and the reason.
+    /// The error, which names the key and the reason.
     pub failure: Failure,
 }
 
-/// A store that accepts batches. It stores them in the order of submission.
+/// The destination of a bulk load. Batches are stored in the order in which they are submitted.
 pub enum Ingest {
     Directory(DirectoryIngest),
     Server(Box<RemoteIngest>),
@@ -150,7 +156,7 @@ pub enum Ingest {
 }
 
 pub struct DirectoryIngest {
-    /// With the keyspace of the selected database.
+    /// The open store, with its keyspace set to that of the selected database.
     directory: Directory,
     outcomes: (Sender<Outcome>, Receiver<Outcome>),
 }
@@ -160,7 +166,7 @@ impl Ingest {
         Ingest::Directory(DirectoryIngest { directory, outcomes: mpsc::channel() })
     }
 
-    /// Maximum number of batches in flight.
+    /// Returns the maximum number of batches that may be in flight.
     pub fn window(&self) -> usize {
         match self {
             Ingest::Directory(_) => DIRECTORY_WINDOW,
@@ -169,8 +175,8 @@ impl Ingest {
         }
     }
 
-    /// Writes to another database from now on. No batch may be in flight. In a directory, it is the
-    /// keyspace that a server has for it.
+    /// Switches to another database. For a local store, this selects the keyspace that a server
+    /// would use for it. No batch may be in flight.
     pub fn select(&mut self, database: u64) -> Result<()> {
         match self {
             Ingest::Server(server) => server.select(database),
@@ -194,8 +200,8 @@ impl Ingest {
         }
     }
 
-    /// Adds an entry of the catalog. No batch may be in flight. Only a server checks it: it ignores
-    /// entries in its directory that cannot be loaded.
+    /// Adds a function library or index definition. No batch may be in flight. Only a running
+    /// server validates the entry fully; a server ignores stored entries that it cannot load.
     pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         match self {
             Ingest::Directory(ingest) => catalog::add(&ingest.directory.store, entry, if_exists),
@@ -204,7 +210,7 @@ impl Ingest {
         }
     }
 
-    /// Submits a batch.
+    /// Submits a batch without waiting for it to be stored.
     pub fn submit(&mut self, batch: Batch) {
         match self {
             Ingest::Server(server) => server.submit(batch),
@@ -215,7 +221,8 @@ impl Ingest {
                 let outcomes = outcomes.0.clone();
                 let done = move |result: aryavarth::Result<_>| {
                     let result = result.map(|_| Vec::new()).map_err(Into::into);
-                    // The receiver exists until all results have arrived.
+                    // The send result can be ignored, because the receiver lives until all outcomes
+                    // have arrived.
                     let _ = outcomes.send(Outcome { records, bytes, result });
                 };
                 match batch.into_write_batch(directory) {
@@ -226,7 +233,7 @@ impl Ingest {
         }
     }
 
-    /// The result of a batch if one is finished, without waiting.
+    /// Returns the outcome of a finished batch, if one is available without blocking.
     pub fn poll(&mut self) -> Option<Outcome> {
         match self {
             Ingest::Directory(directory) => directory.outcomes.1.try_recv().ok(),

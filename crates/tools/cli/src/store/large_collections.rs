@@ -1,10 +1,11 @@
-//! Large collections in a directory that a server has used.
+//! Reassembles large collections that a server has stored as separate element records.
 //!
 //! ```text
 //!  key ─▶ root ─▶ elements, in the keyspace `elements` ─▶ one packed value
 //! ```
 //!
-//! So commands show large collections like small ones. See [`aryavarth_types::elements`].
+//! This lets subcommands treat large collections just like small ones. See
+//! [`aryavarth_types::elements`] for the layout.
 
 use std::io::{self, ErrorKind};
 
@@ -21,12 +22,12 @@ use crate::failure::{Failure, Result};
 use crate::spelling::named;
 
 pub struct LargeCollections {
-    /// `None` if no server has used the store.
+    /// The store that holds the elements, or `None` if no server has used it.
     store: Option<KvStore>,
 }
 
-/// A callback for elements that cannot be read. If it returns no error, the collection is read without
-/// the element.
+/// Callback invoked for each unreadable element. If it returns `Ok`, the element is omitted and
+/// reading continues.
 pub type OnUnreadable<'u> = dyn FnMut(Error) -> Result<()> + 'u;
 
 /// Fails at the first element that cannot be read.
@@ -39,14 +40,14 @@ impl LargeCollections {
         Ok(LargeCollections { store: elements_of(store)?.map(|_| store.clone()) })
     }
 
-    /// Whether the keyspace with this name contains the elements.
+    /// Returns whether `keyspace` is the internal keyspace that holds collection elements.
     pub fn are_in(&self, keyspace: &str) -> bool {
         self.store.is_some() && keyspace == ELEMENTS.name
     }
 
-    /// Replaces the root of a large collection by the whole collection, or by nothing if `detail`
-    /// does not have values. `None` if the collection has no elements, so that the key does not
-    /// exist for clients of a server. All other records remain as they are.
+    /// Expands the root of a large collection into the complete value, or into just its type if
+    /// `detail` excludes values. Other records are returned unchanged. Returns `None` if the
+    /// collection has no elements, because a server treats such a key as missing.
     pub fn resolve(
         &self,
         record: Record,
@@ -73,7 +74,7 @@ impl LargeCollections {
     }
 }
 
-/// The failure for an error of a [`Reader`].
+/// Converts an error from a [`Reader`] to a CLI failure.
 pub fn dump_failure(error: io::Error) -> Failure {
     match error.downcast::<Error>() {
         Ok(error) => error.into(),

@@ -1,7 +1,7 @@
-//! The store of a command: a directory or a server.
+//! A common interface to a store in a local directory or on a server.
 //!
-//! Commands use a [`Store`] and do not depend on its kind. Operations that only one of them
-//! supports are called on that variant.
+//! Subcommands work with a [`Store`] without knowing which kind it is. Operations that only one
+//! kind supports are called on that variant directly.
 
 mod catalog;
 mod directory;
@@ -33,18 +33,19 @@ use crate::remote::RemoteStore;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub key: Vec<u8>,
-    /// If it was not requested, it may be only the byte that names its type, or empty.
+    /// The stored value. If values were not requested, this may be empty or contain only the byte
+    /// that identifies the type.
     pub value: Vec<u8>,
-    /// The number of the value's type.
+    /// The tag that identifies the value's type.
     pub tag: ValueTag,
-    /// `None` from a server.
+    /// The record's version, or `None` if it was read from a server.
     pub version: Option<u64>,
-    /// `None` if the key does not expire, or if it was not requested.
+    /// The key's expiry time, or `None` if it has none or it was not requested.
     pub expires_at: Option<UnixMillis>,
 }
 
 impl Record {
-    /// A string of a server.
+    /// Creates a record for a string value read from a server.
     pub fn string(key: Vec<u8>, value: Vec<u8>, expires_at: Option<UnixMillis>) -> Record {
         Record { key, value, tag: ValueTag::PLAIN, version: None, expires_at }
     }
@@ -58,7 +59,8 @@ impl From<Entry> for Record {
     }
 }
 
-/// The parts of a record to read, besides its key. A directory always returns all of them.
+/// Selects which parts of a record to read in addition to its key. A local store may return more
+/// than was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     Key,
@@ -87,14 +89,14 @@ pub enum Flow {
 /// Selects records to list.
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
-    /// The prefix of their keys.
+    /// Only keys that begin with this prefix are listed.
     pub prefix: &'a [u8],
     pub span: Span<'a>,
-    /// The parts to read.
+    /// Which parts of each record to read.
     pub detail: Detail,
 }
 
-/// The condition of a `set`.
+/// The precondition under which `set` writes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     Always,
@@ -102,7 +104,7 @@ pub enum Condition {
     IfPresent,
 }
 
-/// The options of a `set`.
+/// The precondition and time to live for a `set` operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     pub condition: Condition,
@@ -114,13 +116,13 @@ pub struct Terms {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetResult {
     Written,
-    /// The condition was not met.
+    /// Nothing was written, because the precondition was not met.
     Declined,
 }
 
 /// An open store.
 pub enum Store {
-    /// In a directory. No other process can use it until it is closed.
+    /// A local store, which is locked against other processes until it is closed.
     Directory(Box<Directory>),
     Server(Box<RemoteStore>),
 }
@@ -157,7 +159,7 @@ impl Store {
         }
     }
 
-    /// The number of keys in `span`, or of those that begin with `prefix`.
+    /// Counts the keys in `span`, or those that begin with `prefix`.
     pub fn count(&mut self, prefix: Option<&[u8]>, span: Span<'_>) -> Result<u64> {
         match (self, prefix) {
             (Store::Server(server), prefix) => {
@@ -182,9 +184,9 @@ impl Store {
         }
     }
 
-    /// Calls `each` once for every record of the query, in order if the keyspace is ordered. If
-    /// values are requested from a server, those of unknown types are skipped. Returns the number of
-    /// skipped keys.
+    /// Calls `each` once for every record that matches the query, in key order if the keyspace is
+    /// ordered. When values are requested from a server, keys of unknown types are skipped. Returns
+    /// the number of skipped keys.
     pub fn list(
         &mut self,
         query: &Query<'_>,
@@ -222,7 +224,8 @@ impl Store {
     }
 }
 
-/// Whether the store belongs to a node of a cluster. Writes to it would not be replicated.
+/// Returns whether the store belongs to a cluster node, in which case direct writes would bypass
+/// replication.
 pub fn is_of_cluster(store: &KvStore) -> bool {
     !store.replicated_shards().is_empty()
 }
@@ -242,7 +245,8 @@ fn remove(keyspace: &Keyspace, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
     let mut batch = WriteBatch::new();
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {
-        // No other process can change the key in between.
+        // The check cannot race with the removal, because this process has exclusive access to the
+        // store.
         let there = keyspace.contains(key)?;
         if there {
             batch.remove(&key[..]);

@@ -7,12 +7,12 @@ use aryavarth::{Entry, Keyspace};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Selects keys by their order.
+/// A range of keys and the direction in which to iterate over it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Span<'a> {
-    /// The first key.
+    /// Inclusive lower bound of the range.
     pub from: Option<&'a [u8]>,
-    /// The key after the last one.
+    /// Exclusive upper bound of the range.
     pub to: Option<&'a [u8]>,
     pub direction: Direction,
 }
@@ -25,7 +25,7 @@ pub enum Direction {
 }
 
 impl Span<'_> {
-    /// Whether this selects all keys, in any order.
+    /// Returns whether the range covers all keys and requires no particular order.
     pub fn is_whole(&self) -> bool {
         self.is_unbounded() && self.direction == Direction::Forward
     }
@@ -39,7 +39,8 @@ impl Span<'_> {
         (from, self.to.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
-    /// The entries of the span, or those that begin with `prefix` if it has no bounds.
+    /// Iterates over the entries in the range or, if it is unbounded, over those that begin with
+    /// `prefix`.
     pub fn entries(
         &self,
         keyspace: &Keyspace,
@@ -58,7 +59,8 @@ impl Span<'_> {
         }
     }
 
-    /// Fails with [`Exit::Usage`] if this needs an ordered keyspace.
+    /// Fails with [`Exit::Usage`] if the range requires an ordered keyspace, which a server does
+    /// not provide.
     pub fn refuse_for_server(&self) -> Result<()> {
         if self.is_whole() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `backup` and `restore` in the logical format, with a directory or a single server.
+//! Tests logical `backup` and `restore` with a directory or a standalone server.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use predicates::str::contains;
 use crate::Place;
 use crate::ways_out::{at, run, serve_with, shown};
 
-/// The path and all paths below it.
+/// Returns `path` and all of its descendants.
 fn tree(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten();
     entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
@@ -62,7 +62,8 @@ fn keyspaces_of_an_application_need_hard_links() {
 fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
     let place = Place::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
-    // Several pieces, so that the server has received some when a fault is found.
+    // Write enough data for several backup pieces, so that the server has already received some
+    // when the corruption is detected.
     (0..20).for_each(|key| _ = client.call(&[b"SET", &[key], &vec![key; 1 << 20]]));
     at(port, &place, &["backup", "copy"]).success();
     run(&mut client, "FLUSHALL");
@@ -74,7 +75,7 @@ fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, &whole[1..]).unwrap();
         crate::aryavarth().arg("--dir").arg(place.path("copy")).arg("verify").assert().code(3);
-        // A restore needs only the name of the seal.
+        // Corrupting the seal does not affect a restore, which reads only its name.
         if !file.to_str().unwrap().contains("/seal") {
             at(port, &place, &["restore", "copy", "--replace"]).code(3).stderr(contains("corrupt"));
         }

@@ -1,4 +1,5 @@
-//! Which libraries of functions and which indexes an export, an import and a restore bring.
+//! Tests which function libraries and search indexes are carried over by export, import and
+//! restore.
 
 use std::fs;
 
@@ -128,7 +129,7 @@ fn a_stored_invalid_definition_gets_into_no_backup() {
     KvStore::open(place.store()).unwrap().set(FUNCTIONS, catalog::encode(&[invalid])).unwrap();
     let copy = place.path("copy").display().to_string();
     place.run(&["backup", &copy]).code(9).stderr(contains("index \"b\" is invalid"));
-    // A server ignores the definition.
+    // A server ignores the invalid definition, so backing up through it succeeds.
     let (_server, _, port) = serve_with(&place, &[]);
     let to = Place::new();
     at(port, &to, &["backup", "copy"]).success();

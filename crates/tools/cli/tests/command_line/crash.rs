@@ -1,5 +1,5 @@
-//! An import that is killed, again and again: every acknowledged record is there, and what is there
-//! is a beginning of the file, in whole batches.
+//! Repeatedly kills an import, and checks that every acknowledged record survives and that the
+//! store holds a prefix of the input in whole batches.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -28,7 +28,8 @@ fn import(place: &Place, file: &str) -> Child {
         .unwrap()
 }
 
-/// Kills `child` a while after its first acknowledgement, or before it; the last count it printed.
+/// Kills `child` after `delay`, optionally waiting for its first acknowledgement beforehand.
+/// Returns the last count that it printed.
 fn kill(mut child: Child, delay: Duration, wait_for_first: bool) -> usize {
     let mut counts = BufReader::new(child.stdout.take().unwrap()).lines();
     let first = if wait_for_first { counts.next().map(Result::unwrap) } else { None };

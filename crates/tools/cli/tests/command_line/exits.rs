@@ -64,7 +64,7 @@ fn a_missing_server_is_reported_with_how_to_get_it() {
     let said = String::from_utf8(said).unwrap();
     assert_eq!(code, Some(6), "{said}");
     assert!(said.contains("not installed") && said.contains("cargo install --path"), "{said}");
-    // Its help needs no server.
+    // `serve --help` works even without the server binary.
     assert_eq!(run(&["serve", "--help"]).0, Some(0));
 }
 
@@ -119,7 +119,8 @@ fn errors_are_printed_for_people_or_as_json() {
         "hint": format!("`aryavarth --dir {dir} set KEY VALUE` creates one"),
     });
     assert_eq!(error(&outcome), expected);
-    // It would hide that the name of the directory is wrong.
+    // A read gets no hint about creating a store, which would distract from a mistyped directory
+    // name.
     place.run(&["get", "k"]).stderr(format!("aryavarth: no store in {dir}; check the directory\n"));
     place.text(&["set", "k", "v"]);
     let outcome = place.run(&["--json", "get", "x"]).code(1);
@@ -138,13 +139,14 @@ fn a_backup_is_no_place_for_a_store() {
         outcome.stderr(contains("is a backup").and(contains(restore.clone())));
     }
     assert_eq!(place.store().read_dir().unwrap().count(), 1);
-    // Other programs have folders of this name.
+    // A `history-1` folder alone does not identify a backup, because other programs use that name
+    // too.
     place.write("page/history-1/index", "{}");
     let page = place.path("page");
     crate::aryavarth().arg("--dir").arg(page).args(["set", "k", "v"]).assert().success();
 }
 
-/// A process that has the store open until it is dropped.
+/// A child process that keeps the store locked until this value is dropped.
 struct Holder(Child);
 
 impl Holder {
@@ -184,7 +186,7 @@ fn a_store_in_use_names_the_process() {
     for arguments in [&["get", "k"][..], &["set", "k", "w"], &["verify"], &import] {
         run(arguments).stdout("").stderr(contains(&pid));
     }
-    // This one waits for the default time.
+    // This invocation waits for the default lock timeout.
     assert_eq!(error(&place.run(&["--json", "list"]).code(4))["kind"], "locked");
     run(&["get", "k"]).stderr(contains("connect to it: --addr HOST:PORT"));
     run(&["backup", "copy"]).stderr(contains("connect to it: --addr HOST:PORT"));
@@ -208,9 +210,10 @@ fn corrupt(place: &Place, bytes: &[u8]) {
 
 #[test]
 fn corruption_is_code_3_and_the_rest_can_be_saved() {
-    // Every record is read when the store is opened, so it cannot be.
+    // Without a checkpoint, opening the store reads every record, so the corruption prevents it
+    // from opening.
     corruption_is_reported_and_the_rest_saved(0, Checkpoint::Absent);
-    // Records are read only when they are asked for.
+    // With a checkpoint, the store opens and records are read only on demand.
     corruption_is_reported_and_the_rest_saved(100_000, Checkpoint::Present);
 }
 

@@ -1,4 +1,4 @@
-//! Commands outlast the failover of a cluster.
+//! Tests that CLI commands survive a cluster failover.
 
 use assert_cmd::assert::Assert;
 use predicates::str::contains;
@@ -12,7 +12,8 @@ fn keys() -> impl Iterator<Item = String> {
     (10..30).map(|number: u32| number.to_string())
 }
 
-/// A leader and its successor, with the same keys. Each names itself as the leader.
+/// Starts two fake nodes with the same keys: a leader and its successor. Each reports itself as the
+/// leader.
 fn cluster() -> [Fake; 2] {
     let nodes = [Fake::start(), Fake::start()];
     for (node, other) in nodes.iter().zip(nodes.iter().rev()) {
@@ -81,7 +82,8 @@ fn the_wait_for_a_leader_ends() {
     let nodes = cluster();
     nodes.iter().for_each(|node| node.fail("GET", 0, Fault::Refuses(NO_LEADER)));
     for line in [EXPORT, "get 10"] {
-        // On a slow machine, an answer may be late instead. Both messages name the node.
+        // On a slow machine the command may time out instead, so check only for the node address,
+        // which both errors include.
         run(&nodes[0], &format!("--wait 300ms {line}")).code(13).stderr(contains("127.0.0.1:"));
     }
 }

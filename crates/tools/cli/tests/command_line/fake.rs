@@ -1,5 +1,5 @@
-//! A server just good enough for these tests: strings, expiry and transactions of the Redis protocol
-//! in a map, one thread a connection, and faults on demand.
+//! A minimal fake Redis server with fault injection. It supports strings, expiry and transactions,
+//! keeps its data in a map, and uses one thread per connection.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -12,25 +12,27 @@ use parking_lot::Mutex;
 
 type Words = Vec<Vec<u8>>;
 
-/// What happens when a certain command comes.
+/// A fault to inject when the fake server receives a particular command.
 #[derive(Clone)]
 pub enum Fault {
     /// The connection is closed without a reply.
     HangsUp,
-    /// There is no reply.
+    /// The server never replies to the command.
     IsSilent,
-    /// The reply is this error.
+    /// The server replies with this error.
     Refuses(&'static str),
-    /// The reply is this error, and then the fault is over.
+    /// The server replies with this error once, and then behaves normally.
     RefusesOnce(&'static str),
-    /// After the reply somebody else writes this value to the key, which expires then.
+    /// Simulates a concurrent client by overwriting the key with this value and expiry right after
+    /// the command runs.
     Overwrites(&'static str, i64),
 }
 
 #[derive(Clone, PartialEq)]
 enum Value {
     String(Vec<u8>),
-    /// A value of another type, and what `DUMP` replies. Without a payload, the reply is an error.
+    /// A non-string value, with its type name and `DUMP` payload. If there is no payload, `DUMP`
+    /// returns an error.
     Other(&'static str, Option<Vec<u8>>),
 }
 
@@ -38,15 +40,15 @@ type Keys = BTreeMap<Vec<u8>, (Value, Option<i64>)>;
 
 #[derive(Default)]
 struct State {
-    /// The keys of the selected database, which is the same for all connections.
+    /// The keys of the selected database. The selection is shared by all connections.
     keys: Keys,
     database: u64,
     /// The keys of the other databases.
     others: BTreeMap<u64, Keys>,
     password: Option<&'static str>,
-    /// The length of the longest value that is accepted, if there is a limit.
+    /// Maximum accepted value length in bytes, if there is a limit.
     longest_value: Option<usize>,
-    /// More lines of `INFO`.
+    /// Extra lines to append to the `INFO` reply.
     info: &'static str,
     /// The reply to `CLUSTER SLOTS`. Empty for a standalone server.
     slots: String,
@@ -61,7 +63,8 @@ impl State {
         self.database = database;
     }
 
-    /// The lines of `INFO` about databases, if there are several.
+    /// Returns the per-database lines of `INFO`, or an empty string if only the selected database
+    /// has keys.
     fn databases(&self) -> String {
         let others = self.others.iter().filter(|(_, keys)| !keys.is_empty());
         let line = |(number, keys): (&u64, &Keys)| format!("db{number}:keys={}\r\n", keys.len());
@@ -70,7 +73,7 @@ impl State {
     }
 }
 
-/// The server. Its threads end with the test.
+/// A handle to the fake server. Its threads run until the test process exits.
 #[derive(Clone)]
 pub struct Fake {
     port: u16,
@@ -113,13 +116,13 @@ impl Fake {
         self.state.lock().info = info;
     }
 
-    /// Becomes the leader of a cluster with one shard.
+    /// Makes this server report itself as the leader of a single-shard cluster.
     pub fn lead(&self, replica: &Fake) {
         let nodes = [self, replica].map(|it| format!("*2\r\n$9\r\n127.0.0.1\r\n:{}\r\n", it.port));
         self.state.lock().slots = format!("*1\r\n*4\r\n:0\r\n:16383\r\n{}", nodes.concat());
     }
 
-    /// Fails from the `after`-th time on that `command` comes.
+    /// Injects `fault` into every call of `command` after the first `after` calls.
     pub fn fail(&self, command: &'static str, after: usize, fault: Fault) {
         self.state.lock().faults.push((command, after, fault));
     }
@@ -128,7 +131,7 @@ impl Fake {
         self.state.lock().faults.clear();
     }
 
-    /// Uses another database from now on, until a client connects.
+    /// Selects a database until the next client connects, which resets the selection to 0.
     pub fn select(&self, database: u64) {
         self.state.lock().select(database);
     }
@@ -142,13 +145,13 @@ impl Fake {
         self.state.lock().keys.insert(key.to_vec(), (Value::Other(kind, None), None));
     }
 
-    /// Adds a value of another type.
+    /// Adds a non-string value with the given type name and `DUMP` payload.
     pub fn put_dumped(&self, key: &[u8], kind: &'static str, payload: Vec<u8>) {
         let value = Value::Other(kind, Some(payload));
         self.state.lock().keys.insert(key.to_vec(), (value, None));
     }
 
-    /// The payload with which a value was restored.
+    /// Returns the `RESTORE` payload that was stored under `key`.
     pub fn restored(&self, key: &[u8]) -> Option<Vec<u8>> {
         match &self.state.lock().keys.get(key)?.0 {
             Value::Other(_, payload) => payload.clone(),
@@ -156,7 +159,7 @@ impl Fake {
         }
     }
 
-    /// The value and expiry under a key.
+    /// Returns the value and expiry of a string key.
     pub fn get(&self, key: &[u8]) -> Option<(Vec<u8>, Option<i64>)> {
         match self.state.lock().keys.get(key)? {
             (Value::String(value), expires_at) => Some((value.clone(), *expires_at)),
@@ -168,7 +171,7 @@ impl Fake {
         self.state.lock().keys.len()
     }
 
-    /// The names of all commands that came.
+    /// Returns the names of all commands received so far.
     pub fn asked(&self) -> Vec<String> {
         self.state.lock().asked.clone()
     }
@@ -335,7 +338,8 @@ impl Fake {
     }
 }
 
-/// Two pages, the last key of the first once more in the second.
+/// Answers `SCAN` in two pages. The last key of the first page is repeated in the second, to
+/// exercise deduplication.
 fn scan(state: &State, words: &Words) -> Vec<u8> {
     let pattern = words.iter().position(|word| word == b"MATCH").map(|at| &words[at + 1]);
     let prefix: Vec<u8> = pattern.map_or_else(Vec::new, |pattern| {

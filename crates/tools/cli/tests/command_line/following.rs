@@ -1,4 +1,4 @@
-//! `import --from` while clients write to the source, which is a server of ours.
+//! Tests `import --from` while clients are writing to the source, which is an Aryavarth server.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -11,7 +11,7 @@ use predicates::str::contains;
 
 use crate::Place;
 
-/// Number of keys before the copy.
+/// Number of keys in the source before the import starts.
 const KEYS: usize = 20_000;
 
 struct Source {
@@ -31,8 +31,9 @@ impl Source {
         Source { place, server, address: format!("127.0.0.1:{port}") }
     }
 
-    /// The address of a proxy to the server. A client writes during each request that passes it,
-    /// from the first `SCAN` until the copy has begun so many rounds of changes.
+    /// Starts a proxy to the server and returns its address. The proxy issues concurrent writes for
+    /// every request that it forwards, from the first `SCAN` until the import has begun `rounds`
+    /// catch-up rounds.
     fn with_writes(&self, rounds: usize) -> String {
         let writer = Writer { connection: self.server.client(), writes: 0, rounds };
         let writer = Arc::new(Mutex::new(writer));
@@ -58,7 +59,8 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer
     std::thread::spawn(move || std::io::copy(&mut replies, &mut receiver));
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut buffer) {
-        // The next request, on any connection, waits until the writes are acknowledged.
+        // Holding the lock delays the next request, on any connection, until the concurrent writes
+        // have been acknowledged.
         let mut writer = writer.lock();
         server.write_all(&buffer[..length]).unwrap();
         writer.write_during(&String::from_utf8_lossy(&buffer[..length]));
@@ -69,12 +71,14 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer
 struct Writer {
     connection: Connection,
     writes: usize,
-    /// The rounds that are left. Each begins with `FUNCTION DUMP`.
+    /// Number of catch-up rounds during which to keep writing. Each round is recognized by its
+    /// `FUNCTION DUMP`.
     rounds: usize,
 }
 
 impl Writer {
-    /// Writes new values, removals, other types, other databases.
+    /// Issues a mix of updates, deletions, list writes and writes to another database while
+    /// `request` is in flight.
     fn write_during(&mut self, request: &str) {
         if self.rounds == 0 || (self.writes == 0 && !request.contains("SCAN")) {
             return;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use aryavarth_resp::ReplyDecoder;
 use predicates::str::contains;
 
-/// Runs `redis-cli` against a server that sends the same reply to each command. An inline command
-/// gets an endless line.
+/// Asserts that `redis-cli` fails with `message` against a server that sends the same reply to
+/// every command, and an endless line in response to an inline command.
 fn fails_with(arguments: &str, reply: impl Fn(u16) -> String, message: &str) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

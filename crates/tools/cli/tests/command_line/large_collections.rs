@@ -1,4 +1,5 @@
-//! Collections that a server has stored element by element, and a string in chunks.
+//! Tests the CLI on large values that a server has split up: collections stored as separate
+//! elements, and a string stored in chunks.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::Place;
 
-/// Creates a store with the hash `user` and the list `queue`, as a server leaves it.
+/// Creates a store containing the hash `user` and the list `queue`, in the layout that a server
+/// uses for large collections.
 pub fn create(directory: &Path) {
     let store = KvStore::open(directory).unwrap();
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
@@ -53,7 +55,8 @@ fn call(connection: &mut Connection, request: &str) -> String {
     }
 }
 
-/// The lines of an export by key. The members of sets are in no order.
+/// Parses an export and sorts its records by key. Set members are sorted too, because their order
+/// is unspecified.
 fn records(bytes: &[u8]) -> Vec<Value> {
     let lines = std::str::from_utf8(bytes).unwrap().lines();
     let mut records: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -69,7 +72,7 @@ fn verify_finds_a_collection_that_contradicts_itself() {
     let place = Place::new();
     let store = KvStore::open(place.store()).unwrap();
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
-    // The member is missing in the index of scores.
+    // Write a sorted set member without its entry in the score index.
     write(&store, "ranks", (ValueType::SortedSet, Part::Names), &[(name_suffix(b"a"), "12345678")]);
     store.close().unwrap();
     let verified = place.run(&["verify"]).failure();
@@ -105,7 +108,7 @@ fn collections_of_a_server_are_whole() {
     assert!(!place.text(&["keyspaces"]).contains("elements"));
     let hash = place.json(&["get", "hash"]);
     assert_eq!(hash["type"], "hash");
-    // The clock of the store may differ a little from the time of day.
+    // Allow some slack, because the store's clock may differ slightly from the wall clock.
     assert!(hash["expires_at"].as_u64().unwrap().abs_diff(4_102_444_800_000) < 60_000);
     assert_eq!(hash["value"].as_object().unwrap().len(), 100);
     assert_eq!(hash["value"]["field7"], long);
@@ -114,7 +117,8 @@ fn collections_of_a_server_are_whole() {
     let log = place.text(&["log"]);
     assert!(!log.contains("base64") && log.contains(&format!("[\"99{long}\",99]")));
 
-    // The file has everything. The import divides the collections again.
+    // The export contains the complete collections, and importing it splits them into elements
+    // again.
     assert_eq!(place.text(&["export", "all.jsonl"]), "exported 5 records\n");
     let all = place.read("all.jsonl");
     let other = Place::new();
@@ -127,7 +131,8 @@ fn collections_of_a_server_are_whole() {
     assert_eq!(call(&mut connection, "HLEN hash"), ":101");
     drop(connection);
     assert_eq!(server.terminate(), Some(0));
-    // The blocks of 601 fields, items and members, and an owner for each collection.
+    // The count consists of the blocks that hold 601 fields, items and members, plus one owner
+    // record per collection.
     assert_eq!(other.text(&["--keyspace", "elements", "count"]), "174\n");
     assert_eq!(other.json(&["get", "hash"])["value"]["more"], "1");
 }

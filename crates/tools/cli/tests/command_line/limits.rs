@@ -1,5 +1,6 @@
-//! What a server accepts under its limits, a server with the same limits reads back, by each way.
-//! A new limit joins by a row of [`LIMITS`], and a new kind of value by a row of [`WRITES`].
+//! Checks that any data a server accepts under its limits can be moved, by every transfer method,
+//! to a server with the same limits. To cover a new limit, add a row to [`LIMITS`]; for a new kind
+//! of value, add one to [`WRITES`].
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,9 +13,10 @@ use crate::ways_out::{Node, WAYS, run, serve_with, shown};
 
 struct Limits {
     settings: &'static [&'static str],
-    /// The longest text that is tried, in bytes.
+    /// Upper bound on the string lengths to try, in bytes.
     longest: usize,
-    /// The ways that send a whole value or definition as one request of a client.
+    /// Transfer methods to skip under these limits, because they send a whole value or definition
+    /// in a single client request.
     refusing: &'static [&'static str],
 }
 
@@ -38,9 +40,9 @@ static LIMITS: [Limits; 3] = [
     },
 ];
 
-/// Writes, separated by `;`, and a command that reads their result. `?` is the longest text with which
-/// the server accepts them. A write with `#` is repeated with 1, 2 and 3, so that its value may exceed
-/// the limits of one write.
+/// Pairs of `;`-separated writes and a command that reads back their result. `?` stands for the
+/// longest string with which the server accepts the writes. A write containing `#` is repeated with
+/// 1, 2 and 3 in its place, so that the value can outgrow the limits of a single write.
 const WRITES: &[(&str, &str)] = &[
     ("SET ? 1", "DBSIZE"),
     ("HSET h? 1 1", "DBSIZE"),
@@ -75,7 +77,7 @@ const WRITES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The longest length up to `most` that is accepted.
+/// Finds the greatest accepted length, up to `most`, by binary search.
 fn longest(most: usize, mut is_accepted: impl FnMut(usize) -> bool) -> Option<usize> {
     let mut accepted = None;
     let mut refused = most + 1;
@@ -91,9 +93,10 @@ fn longest(most: usize, mut is_accepted: impl FnMut(usize) -> bool) -> Option<us
     accepted
 }
 
-/// Sends a row of [`WRITES`] with a text of this length. Returns whether all of it was accepted.
+/// Sends one row of [`WRITES`], substituting a string of the given length. Returns whether every
+/// write was accepted.
 fn send(client: &mut Connection, limits: &Limits, writes: &str, length: usize) -> bool {
-    // The server would close the connection after a longer argument.
+    // Cap the argument length, because the server would close the connection on a longer one.
     let text = |word: &str| "x".repeat(length.min(limits.longest + 1 - word.len()));
     writes.split(';').all(|write| {
         (1..=if write.contains('#') { 3 } else { 1 }).all(|round| {
@@ -104,7 +107,7 @@ fn send(client: &mut Connection, limits: &Limits, writes: &str, length: usize) -
     })
 }
 
-/// The longest accepted text for each row of [`WRITES`].
+/// Finds the longest accepted string for each row of [`WRITES`].
 fn find_lengths(limits: &Limits) -> Vec<usize> {
     let mut node = Node::start(Place::with(limits.settings));
     let mut is_accepted = |writes, length| {
@@ -173,7 +176,7 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     let code = |length| library(&"-".repeat(length));
     let mut load = |length| client.ask(&["FUNCTION", "LOAD", "REPLACE", &code(length)]).unwrap();
     eventually("the cluster has a leader", || !load(2).has_error());
-    // Near the limit, to save rounds.
+    // Start the search close to the limit, to save iterations.
     const FIRST: usize = (384 << 10) - 256;
     let length = FIRST + longest(256, |more| !load(FIRST + more).has_error()).unwrap();
     let command = cmd("FUNCTION").arg("LOAD").arg(code(length)).packed();
@@ -184,7 +187,7 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     assert_eq!(shown(&run(client, "FCALL one 0")), ":1");
 }
 
-/// The library stands for one that a faster machine has accepted.
+/// The slow-loading library simulates one that was accepted on a faster machine.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stored_library_has_more_time_to_load_than_a_new_one() {

@@ -1,4 +1,4 @@
-//! `list`, `count` and `stats`.
+//! Tests for `list`, `count` and `stats`.
 
 use serde_json::Value;
 

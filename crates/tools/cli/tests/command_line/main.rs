@@ -1,4 +1,4 @@
-//! The program as its users meet it: arguments in, output and exit code back.
+//! End-to-end tests that run the CLI binary and check its output and exit code.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
@@ -35,17 +35,18 @@ use assert_cmd::assert::Assert;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The program under the name `redis-cli`.
+/// Returns a command that runs the CLI under the name `redis-cli`.
 fn redis_cli() -> Command {
     let mut command = std::process::Command::new(program());
     command.arg0("redis-cli");
     Command::from_std(command)
 }
 
-/// A directory of its own for one test. The store is in `store`, which does not exist at first.
+/// A temporary working directory for one test. The store lives in its `store` subdirectory, which
+/// does not exist initially.
 struct Place {
     directory: TempDir,
-    /// Options of each server on this place.
+    /// Options passed to every server that is started on this directory.
     settings: &'static [&'static str],
 }
 
@@ -77,19 +78,19 @@ impl Place {
         fs::read(self.path(name)).unwrap()
     }
 
-    /// The program on this place's store.
+    /// Returns a command that runs the CLI on this test's store.
     fn aryavarth(&self, arguments: &[&str]) -> Command {
         let mut command = aryavarth();
         command.current_dir(self.directory.path()).arg("--dir").arg(self.store()).args(arguments);
         command
     }
 
-    /// A server on this place's store.
+    /// Starts a server on this test's store.
     fn serve(&self, settings: &[&str]) -> TestServer {
         self.serve_on(0, settings)
     }
 
-    /// As `serve`, with a TCP port.
+    /// Starts a server on this test's store, listening on the given TCP port.
     fn serve_on(&self, port: u16, settings: &[&str]) -> TestServer {
         let server = TestServer::new().set("dir", self.store().display()).set("port", port);
         server.set("io-threads", 2).start_with(&[self.settings, settings].concat())
@@ -99,13 +100,13 @@ impl Place {
         self.aryavarth(arguments).assert()
     }
 
-    /// What the program prints when all is well.
+    /// Runs the CLI, asserts that it succeeds without warnings, and returns its standard output.
     fn text(&self, arguments: &[&str]) -> String {
         let done = self.run(arguments).success().stderr("");
         String::from_utf8(done.get_output().stdout.clone()).unwrap()
     }
 
-    /// The one JSON object it prints with `--json` when all is well.
+    /// Runs the CLI with `--json`, asserts that it succeeds, and parses the object that it prints.
     fn json(&self, arguments: &[&str]) -> Value {
         let mut all = vec!["--json"];
         all.extend_from_slice(arguments);
@@ -118,7 +119,8 @@ fn aryavarth() -> Command {
     for name in ["ADDR", "USER", "PASSWORD", "FROM_PASSWORD"] {
         command.env_remove(format!("ARYAVARTH_{name}"));
     }
-    // Otherwise a Redis on this machine causes a warning.
+    // Name the directory explicitly, because otherwise a Redis running on this machine would
+    // trigger a warning.
     command.env("ARYAVARTH_DIR", ".");
     command.timeout(std::time::Duration::from_secs(300));
     command
@@ -129,12 +131,13 @@ fn program() -> &'static Path {
     &PROGRAM
 }
 
-/// Uses `cp`: Linux refuses to execute a file that a child of this process has open for writing.
+/// Copies the CLI binary using `cp`. An in-process copy could leak its writable descriptor to a
+/// child process, and Linux refuses to execute a file that is open for writing.
 fn copy_program(to: &Path) {
     Command::new("cp").arg(program()).arg(to).assert().success();
 }
 
-/// The JSON error on standard error.
+/// Parses the JSON error that the CLI printed to standard error.
 fn error(assert: &Assert) -> Value {
     let value: Value = serde_json::from_slice(&assert.get_output().stderr).unwrap();
     value["error"].clone()

@@ -1,11 +1,12 @@
-//! Readers that leave early, as `head` does, end the program quietly.
+//! Tests the CLI in pipelines. For example, it must exit quietly when a reader such as `head`
+//! closes the pipe early.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
 use crate::Place;
 
-/// A store whose listing is longer than any pipe buffers.
+/// Creates a store whose listing is too large to fit in a pipe buffer.
 fn large() -> Place {
     let place = Place::new();
     let text: String = (0..20_000).map(|n| format!("{n} {}\n", "x".repeat(40))).collect();
@@ -36,7 +37,8 @@ fn a_reader_may_leave_after_one_line() {
     }
 }
 
-/// As in `aryavarth list | xargs aryavarth rm`: the reader does not read on before the removal ends.
+/// Simulates `aryavarth list | xargs aryavarth rm`, where the reader stops reading until its own
+/// command on the store has finished.
 #[test]
 fn a_reader_may_use_the_store_before_it_reads_on() {
     let place = large();

@@ -1,4 +1,4 @@
-//! A user who may read the files of a store, but not write them.
+//! Tests the CLI as a user who can read a store's files but not write them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -14,16 +14,17 @@ use predicates::str::contains;
 
 use crate::Place;
 
-/// Root may write everywhere, so tests that run as root start the program as this user.
+/// The unprivileged user id under which the CLI is run when the tests run as root, since root
+/// bypasses file permissions.
 const NOBODY: u32 = 65_534;
 
-/// The program, to be started as a user who is not root.
+/// Returns a command that runs the CLI as a non-root user.
 fn command(place: &Place) -> Command {
     set_mode(place.directory.path(), 0o755);
     if !rustix::process::geteuid().is_root() {
         return Command::new(crate::program());
     }
-    // Other users may lack permission for the build directory.
+    // Run a copy of the binary, because other users may not have access to the build directory.
     let copy = place.path("aryavarth");
     if !copy.exists() {
         crate::copy_program(&copy);
@@ -37,7 +38,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// The store of a place, to which only root can write while this lives.
+/// A guard that makes a test's store read-only for everyone but root until it is dropped.
 struct Protected<'a>(&'a Place);
 
 impl<'a> Protected<'a> {
@@ -59,14 +60,14 @@ impl<'a> Protected<'a> {
 }
 
 impl Drop for Protected<'_> {
-    /// So that the files can be removed.
+    /// Restores write permission, so that the temporary directory can be deleted.
     fn drop(&mut self) {
         set_mode(&self.0.store(), 0o755);
         set_mode(&self.0.path("store/segments"), 0o755);
     }
 }
 
-/// Has a process that writes to the store killed.
+/// Starts a process that writes one key and then kills it, leaving the store uncleanly closed.
 fn kill_writer(place: &Place) {
     let mut child = Command::new(crate::program())
         .arg("--dir")

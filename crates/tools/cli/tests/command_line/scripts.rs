@@ -1,4 +1,5 @@
-//! Golden scripts: `tests/scripts/*.txt` hold commands for the shell and what they print.
+//! Golden tests. Each file matching `tests/scripts/*.txt` contains shell commands and their
+//! expected output.
 //!
 //! ```text
 //! # A remark.
@@ -7,12 +8,13 @@
 //! [exit 1]
 //! ```
 //!
-//! A script that mentions `server.store` finds a store there that a server has used.
+//! If a script mentions `server.store`, a store with a server's data layout is created at that path
+//! first.
 //!
-//! All commands of a script run in one new directory; standard output and error are both shown; a
-//! code other than 0 is added as a line, and an empty line shown as `[blank]`. The name of the
-//! directory is shown as `DIR`. `UPDATE=1 cargo test` writes what is printed now into the scripts:
-//! review the difference.
+//! All commands of a script run in the same fresh directory, whose path appears as `DIR`. Standard
+//! output and standard error are merged, a nonzero exit code is appended on its own line, and empty
+//! lines appear as `[blank]`. Run `UPDATE=1 cargo test` to rewrite the scripts with the current
+//! output, and then review the diff.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -23,7 +25,7 @@ fn scripts_print_what_they_say() {
     aryavarth_testkit::golden::check(&scripts, run);
 }
 
-/// The script with what its commands print now.
+/// Runs a script and returns its text with the actual output of each command.
 fn run(script: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     if script.contains("server.store") {
@@ -52,7 +54,8 @@ fn shell(command: &str, directory: &Path, links: &Path) -> String {
         .current_dir(directory)
         .env("PATH", path)
         .env("LC_ALL", "C")
-        // Otherwise a Redis on this machine causes a warning.
+        // Name the directory explicitly, because otherwise a Redis running on this machine would
+        // trigger a warning.
         .env("ARYAVARTH_DIR", ".")
         .stdin(Stdio::null())
         .output()
@@ -72,7 +75,7 @@ fn shell(command: &str, directory: &Path, links: &Path) -> String {
     text.lines().map(|line| format!("{}\n", unmistakable(line))).collect()
 }
 
-/// A line of output as one that the next run will not take for part of the script.
+/// Encodes a line of output so that the next run cannot mistake it for part of the script.
 fn unmistakable(line: &str) -> &str {
     assert!(!line.starts_with('#') && !line.starts_with("$ "), "looks like the script: {line}");
     if line.is_empty() { "[blank]" } else { line }

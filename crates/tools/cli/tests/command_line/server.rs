@@ -1,4 +1,4 @@
-//! Commands on a server.
+//! Tests CLI commands against a fake server.
 
 use aryavarth_testkit::{eventually, send_signal};
 use aryavarth_types::rdb::{self, Object};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::fake::{Fake, Fault};
 use crate::{Place, error};
 
-/// The arguments, with those that name the server before them.
+/// Prepends `--addr` and the server's address to `arguments`.
 fn at<'a>(address: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
     [&["--addr", address], arguments].concat()
 }
@@ -84,7 +84,8 @@ fn the_address_may_come_from_the_environment() {
         let mut command = remote.place.aryavarth(arguments);
         command.env("ARYAVARTH_ADDR", &remote.address).assert()
     };
-    // A directory that is typed goes first, but where only a server will do.
+    // An explicit `--dir` overrides the address from the environment, except for commands that
+    // require a server.
     ask(&["get", "k"]).code(8);
     ask(&["cli", "get", "k"]).success().stdout("v\n");
     let mut command = crate::aryavarth();
@@ -122,7 +123,7 @@ fn keys_are_listed_once_and_counted() {
     remote.run(&["get", "l"]).code(9).stderr(contains("WRONGTYPE"));
 }
 
-/// Two questions about one key may have another client's write between them.
+/// Another client may overwrite a key between the read of its value and the read of its expiry.
 #[test]
 fn a_value_is_not_given_the_expiry_of_the_next() {
     let remote = Remote::new();
@@ -219,11 +220,11 @@ fn a_server_that_is_not_there_is_code_13() {
 fn a_node_that_is_silent_does_not_keep_the_next_one_from_being_asked() {
     let remote = Remote::new();
     remote.fake.put(b"k", b"v", None);
-    // As a process that was stopped: the system accepts connections for it.
+    // Simulate a stopped process: the kernel accepts connections, but nothing ever replies.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = frozen.local_addr().unwrap().to_string();
     let mut command = crate::aryavarth();
-    // The test would kill the program long before this timeout.
+    // Use a timeout so long that the test fails if the CLI waits for the silent node.
     command.args(["--wait", "1h"]);
     let output = command.args(["--addr", &format!("{silent},{}", remote.address), "get", "k"]);
     let warning = format!("{silent} does not answer: using {}", remote.address);
@@ -264,7 +265,8 @@ fn a_record_that_the_server_refuses_is_named_and_the_others_are_counted() {
 
 #[test]
 fn tls_that_only_one_side_uses_is_reported() {
-    // It accepts connections, and is silent like a Redis that waits for the end of a line.
+    // This listener accepts connections but never replies, like a plaintext Redis that is waiting
+    // for the end of a line.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let run = |arguments: &[&str]| crate::aryavarth().args(arguments).assert().code(13);
@@ -275,7 +277,7 @@ fn tls_that_only_one_side_uses_is_reported() {
     let store = directory.path().to_str().unwrap();
     let output = run(&["--dir", store, "--wait", "200ms", "import", "--from", &url]);
     output.stderr(contains("write redis://").and(contains("--tls").not()));
-    // A server with TLS closes the connection when it receives something else.
+    // Simulate a TLS server, which closes the connection when it receives plaintext.
     let fake = Fake::start();
     fake.fail("CLIENT", 0, Fault::HangsUp);
     let output = run(&["--addr", &fake.address(), "count"]);
@@ -284,7 +286,8 @@ fn tls_that_only_one_side_uses_is_reported() {
     output.stderr(contains("write rediss://").and(contains("--tls").not()));
 }
 
-/// `openssl req -x509` makes such a certificate by default.
+/// Using a CA certificate as the server certificate is an easy mistake, because `openssl req -x509`
+/// creates one by default.
 #[test]
 fn the_certificate_of_an_authority_is_not_taken_for_that_of_a_server() {
     let mut params = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -306,7 +309,7 @@ fn the_certificate_of_an_authority_is_not_taken_for_that_of_a_server() {
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut connection = rustls::ServerConnection::new(config.into()).unwrap();
-        // The client refuses the certificate.
+        // The handshake is expected to fail, because the client rejects the certificate.
         let _ = connection.complete_io(&mut stream);
     });
     let mut command = crate::aryavarth();
@@ -338,7 +341,7 @@ fn refusals_have_their_codes() {
 fn a_command_goes_where_the_keys_are_but_not_for_ever() {
     let one = Remote::new();
     let other = Remote::new();
-    // A node that knows no better.
+    // Make the first node redirect every key command to the second.
     let moved = format!("MOVED 1 {}", other.address).leak();
     for command in ["SET", "GET", "DEL"] {
         one.fake.fail(command, 0, Fault::Refuses(moved));
@@ -349,7 +352,7 @@ fn a_command_goes_where_the_keys_are_but_not_for_ever() {
     assert_eq!((one.fake.len(), other.fake.len()), (0, 1));
     one.run(&["rm", "k"]).success();
     assert_eq!(other.fake.len(), 0);
-    // Two that name each other.
+    // Create a redirect loop between the two nodes.
     let back = format!("MOVED 1 {}", one.address).leak();
     other.fake.fail("SET", 0, Fault::Refuses(back));
     one.run(&["set", "k", "v"])
@@ -388,7 +391,7 @@ fn passwords_are_given_and_not_shown() {
     output.stderr(contains("--password-file").and(contains("secret").not()));
 }
 
-// --- the copy ---
+// --- import --from ---
 
 fn source() -> Fake {
     let fake = Fake::start();
@@ -415,7 +418,7 @@ fn a_live_server_is_copied_with_its_expiry() {
     assert_eq!(place.text(&["count"]), "2502\n");
     assert_eq!(place.json(&["get", "until"])["expires_at"], 4_102_444_800_123_u64);
     place.run(&["get", "--key-base64", "Ynl0ZXP/DQo=", "--raw"]).stdout(&b"\x00\xff"[..]);
-    // Once more, to a server, from which the copy has its keys.
+    // Repeat the import with a server as the target.
     let remote = Remote::new();
     remote.text(&["import", "--from", &url, "--batch", "7"]);
     assert_eq!(remote.fake.len(), 2502);
@@ -479,18 +482,19 @@ fn all_types_are_copied_and_exported() {
         r#"{"cmd":"Set","key":"zset","type":"zset","value":[["bob",0.30000000000000004],["ann",1]]}"#,
     ];
     let place = Place::new();
-    // One is given twice.
+    // The count is one too high, because the fake `SCAN` returns one key twice.
     let output = format!("copied 4 keys from {}\n", source.address());
     assert_eq!(place.text(&["import", "--from", &source.url()]), output);
     assert_eq!(sorted(&place.text(&["export", "-"])), lines);
     let mut export = crate::aryavarth();
     let exported = export.args(at(&source.address(), &["export", "-"])).assert().success();
     assert_eq!(sorted(&String::from_utf8_lossy(&exported.get_output().stdout)), lines);
-    // What is not text is left out of other formats.
+    // Formats other than `jsonl` cannot hold non-string values.
     let mut export = crate::aryavarth();
     let exported = export.args(at(&source.address(), &["export", "-", "--format", "tsv"])).assert();
     exported.code(9).stdout("string\tv\n").stderr(contains("cannot keep 2 keys of other types"));
-    // Redis gets what its own `DUMP` returns, and a server of ours the value as it is stored.
+    // A Redis target receives payloads in its own `DUMP` format, while an Aryavarth target receives
+    // the native encoding.
     remote.text(&["import", "--from", &source.url()]);
     let dumped = Object::List(vec![text("a"), text("b")]);
     assert_eq!(remote.fake.restored(b"list"), Some(rdb::encode(&dumped)));
@@ -506,10 +510,11 @@ fn what_cannot_be_copied_is_counted() {
     source.put(b"k", b"v", None);
     source.put(b"", b"v", None);
     source.put(&[b'x'; 70_000], b"v", None);
-    // After the last page's first key, which is given twice.
+    // The key names are chosen so that the key which the fake `SCAN` returns twice is not one of
+    // the skipped ones.
     source.put_other(b"\x01h1", "vectorset");
     source.put_other(b"y", "vectorset");
-    // The type of values of modules.
+    // The payload starts with the RDB type byte for module values.
     source.put_dumped(b"z", "TSDB-TYPE", b"\x07\x00\x00".to_vec());
     let url = source.url();
     let refused = place.run(&["import", "--from", &url]).code(9);
@@ -541,7 +546,7 @@ fn a_copy_skips_and_names_what_the_target_refuses() {
     let output = remote.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
     let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["refused"], 1);
-    // Other errors are about the connection, and not about a key.
+    // An error that is not specific to one key fails the import instead of being skipped.
     remote.fake.fail("SET", 0, Fault::Refuses("NOPERM this user has no permissions"));
     let output = remote.run(&["import", "--from", &url]).code(14);
     output.stderr(contains("NOPERM").and(contains("key \"")));
@@ -557,7 +562,8 @@ fn a_copy_that_is_cut_leaves_what_it_has() {
     output.stderr(
         contains("it is safe to run the command again").and(contains("closed the connection")),
     );
-    // Replies that were under way are lost with the connection; those of the first page are not.
+    // In-flight replies are lost with the connection, but all keys from the first page must have
+    // been stored.
     let copied: u64 = place.text(&["count"]).trim().parse().unwrap();
     assert!((1251..1500).contains(&copied), "{copied}");
     source.repair();
@@ -594,7 +600,7 @@ fn a_source_that_is_none_is_reported() {
     place.run(&["import", "a.txt", "--strict"]).code(2).stderr(contains("RDB files"));
 }
 
-// --- the console ---
+// --- the cli subcommand ---
 
 #[test]
 fn one_command_is_sent() {
@@ -612,7 +618,7 @@ fn one_command_is_sent() {
     output.stdout("(error) ERR unknown command 'FROBNICATE'\n");
     remote.fake.fail("SET", 0, Fault::HangsUp);
     remote.run(&["cli", "set", "k", "v"]).code(7);
-    // It ends, as it was asked to.
+    // A connection that closes after `SHUTDOWN` counts as success.
     remote.fake.fail("SHUTDOWN", 0, Fault::HangsUp);
     assert_eq!(remote.text(&["cli", "shutdown", "nosave"]), "");
 }

@@ -1,5 +1,6 @@
-//! A server that is killed under load, again and again on the same directory: what was acknowledged is
-//! there, nothing was done twice, each value was written by a client, transactions are whole.
+//! Repeatedly kills a server under load and restarts it on the same directory. Each round checks
+//! that acknowledged writes survive, no write is applied twice, every value was actually written by
+//! a client, and transactions are atomic.
 //!
 //! ```text
 //!  clients ── INCR, SET, DEL, MULTI … EXEC, one by one and many at once ──▶ aryavarth serve
@@ -8,8 +9,8 @@
 //!  start again, ask for every key, compare with what the clients know; and again
 //! ```
 //!
-//! After how many replies it is killed is fixed for each round; which requests that hits is up to the
-//! threads. `ARYAVARTH_EXHAUSTIVE=1` kills it a hundred times.
+//! The number of replies before the kill is fixed for each round, but which requests are in flight
+//! depends on thread scheduling. Set `ARYAVARTH_EXHAUSTIVE=1` to run a hundred rounds.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +21,7 @@ use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request, take
 
 use crate::Place;
 
-/// Requests that each client has under way at once.
+/// The pipeline depth of each client.
 const DEPTHS: [usize; 5] = [1, 1, 8, 64, 300];
 const COUNTERS: u64 = 3;
 const SLOTS: u64 = 20;
@@ -37,9 +38,9 @@ fn write_request(into: &mut Vec<u8>, words: &[&[u8]]) {
     into.extend(request(words));
 }
 
-// --- what is written ---
+// --- the workload ---
 
-/// How far something got: the last number acknowledged, and the last that was sent.
+/// The sequence numbers of the last acknowledged write and the last attempted write to a key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     acknowledged: u64,
@@ -47,7 +48,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Takes over what was found, if it can be.
+    /// Asserts that `found` is between the acknowledged and attempted numbers, and adopts it as the
+    /// new state.
     fn confirm(&mut self, found: u64, what: &str) {
         let possible = self.acknowledged..=self.tried;
         assert!(possible.contains(&found), "{what} is {found}, possible is {possible:?}");
@@ -55,7 +57,7 @@ impl Progress {
     }
 }
 
-/// What a client knows of its own keys, which no other client writes.
+/// A client's model of its own keys, which no other client writes.
 #[derive(Clone, Debug, Default)]
 struct Known {
     steps: u64,
@@ -64,7 +66,7 @@ struct Known {
     pair: Progress,
 }
 
-/// A request under way.
+/// An in-flight request.
 #[derive(Clone, Copy, Debug)]
 enum Sent {
     Counter(u64),
@@ -80,7 +82,8 @@ fn slot(client: usize, number: u64) -> String {
     format!("slot:{client}:{number}")
 }
 
-/// The value that is set under a key with a number: both, and bytes that follow from them.
+/// Returns the value for write `number` of `key`: the key and number, followed by pseudorandom
+/// bytes derived from them.
 fn value(key: &str, number: u64) -> Vec<u8> {
     let mut value = format!("{key} {number} ").into_bytes();
     let seed = key.bytes().fold(number, |seed, byte| seed * 31 + u64::from(byte));
@@ -89,13 +92,14 @@ fn value(key: &str, number: u64) -> Vec<u8> {
     value
 }
 
-/// Whether the write with this number removes the key instead.
+/// Returns whether the write with this sequence number is a `DEL` rather than a `SET`.
 fn removes(number: u64) -> bool {
     number % 5 == 4
 }
 
 impl Known {
-    /// Writes the next request and notes that it was tried. A transaction is four.
+    /// Encodes the next operation into `into` and records it as attempted. A transaction consists
+    /// of four commands.
     fn next(&mut self, client: usize, into: &mut Vec<u8>) -> Sent {
         self.steps += 1;
         let step = self.steps;
@@ -133,7 +137,7 @@ impl Known {
         }
     }
 
-    /// Reads the reply to a request and notes that it was acknowledged.
+    /// Reads and checks the reply to a request, and records the write as acknowledged.
     fn hear(&mut self, sent: Sent, connection: &mut Connection) -> io::Result<()> {
         let line = |text: &str| take(&mut format!("{text}\r\n").into_bytes()).unwrap();
         match sent {
@@ -167,7 +171,8 @@ impl Known {
         let mut sent = VecDeque::new();
         let mut request = Vec::new();
         loop {
-            // What is under way is at times all answered before more is sent, at times half of it.
+            // Refill the pipeline. Some iterations then drain it completely, and others only
+            // halfway.
             while sent.len() < depth {
                 sent.push_back(self.next(client, &mut request));
             }
@@ -187,7 +192,7 @@ impl Known {
         }
     }
 
-    /// Compares with what is there, which is known from then on.
+    /// Checks the server's data against the model, and then updates the model to match.
     fn check(&mut self, client: usize, connection: &mut Connection) {
         let number = |bytes: Option<Vec<u8>>| {
             bytes.map_or(0, |bytes| String::from_utf8(bytes).unwrap().parse().unwrap())
@@ -218,7 +223,8 @@ impl Known {
 
 // --- the rounds ---
 
-/// Has clients work on a server until they have had so many replies, and `end` it then.
+/// Runs the clients until they have received `enough` replies, then calls `end` to stop the server
+/// while they are still writing.
 fn load<R>(
     server: TestServer,
     known: &mut [Known],
@@ -250,14 +256,14 @@ fn what_was_acknowledged_survives_kill_9_under_load() {
     let rounds = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 100 } else { 10 };
     let place = Place::new();
     let mut known = vec![Known::default(); DEPTHS.len()];
-    // Small files, so that there are checkpoints and compactions to be killed in.
+    // Use small files so that the kill can land in the middle of a checkpoint or compaction.
     let small = ["--segment-size", "256KiB", "--checkpoint-interval", "64KiB"];
     for round in 0..rounds {
         let durability = if round % 3 == 2 { "os" } else { "always" };
         let settings = [&small[..], &["--durability", durability]].concat();
         let server = place.serve(&settings);
         check(&server, &mut known);
-        // Now and then before much can have happened.
+        // Every tenth round kills the server immediately after startup.
         let enough = if round % 10 == 9 { 0 } else { 1 + round * 1733 % 6000 };
         load(server, &mut known, enough, TestServer::kill);
     }

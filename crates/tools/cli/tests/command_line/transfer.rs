@@ -1,4 +1,4 @@
-//! `import` and `export`.
+//! Tests for `import` and `export`.
 
 use aryavarth::{Effect, Keyspace, KvStore, TypedKeyspace, WriteBatch};
 use aryavarth_topology::{ELEMENTS, Slot};
@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::{Place, error};
 
-/// A file that is imported into an empty store comes back byte for byte.
+/// Asserts that importing a file into an empty store and exporting it again reproduces it byte for
+/// byte.
 fn comes_back(name: &str, bytes: &[u8], more: &[&str]) {
     let place = Place::new();
     place.write(name, bytes);
@@ -55,12 +56,12 @@ fn collections_are_named_and_not_shown() {
     place.run(&["export", "h.tsv"]).failure();
 }
 
-/// A store with the RDB file that a test of the crate `aryavarth-types` has, too.
+/// Imports an RDB fixture that is shared with the tests of the value types.
 #[test]
 fn an_rdb_file_is_loaded() {
     let place = Place::new();
     let dump = include_bytes!("../../../../redis/types/tests/rdb_files/all-types.rdb");
-    // The name does not matter.
+    // The misleading extension shows that RDB files are detected by content.
     place.write("backup.jsonl", dump);
     let output = place.run(&["import", "backup.jsonl"]).success();
     output.stdout("imported 15 records; skipped 1 expired key\n").stderr("");
@@ -83,14 +84,14 @@ fn an_rdb_file_is_loaded() {
     assert_eq!(stream["entries"][0], json!(["1-1", ["a", "1", "b", "2"]]));
     assert_eq!(stream["groups"][0]["consumers"][0]["pending"], json!([["1-1", 1000, 3]]));
     assert_eq!(place.text(&["--keyspace", "db3", "get", "third"]), "3\n");
-    // An RDB file has all databases and the large collections.
+    // An RDB export includes all databases and the large collections.
     assert_eq!(place.text(&["export", "dump.rdb"]), "exported 15 records\n");
     let copy = Place::new();
     copy.write("dump.rdb", place.read("dump.rdb"));
     assert_eq!(copy.text(&["import", "dump.rdb"]), "imported 15 records\n");
     copy.text(&["export", "copy.jsonl"]);
     assert_eq!(copy.text(&["--keyspace", "db3", "get", "third"]), "3\n");
-    // Exported, imported and exported again, nothing changes.
+    // A second export after a round trip through `import` must match the first.
     place.text(&["export", "all.jsonl"]);
     let other = place.path("other");
     let at_other = |arguments: &[&str]| {
@@ -127,7 +128,7 @@ fn parts_of_an_rdb_file() {
     place.text(&["keyspaces", "create", "own"]);
     let output = place.run(&["--keyspace", "own", "import", "dump.rdb"]).code(2);
     output.stderr(contains("choose one with --db"));
-    // What is before the end of a truncated file is stored.
+    // The keys that precede the truncation point are still imported.
     place.write("cut.rdb", &dump[..dump.len() - 20]);
     let output = place.run(&["import", "cut.rdb"]).code(9).stdout("");
     let offset = format!("cut.rdb: truncated at offset {}", dump.len() - 20);
@@ -143,7 +144,7 @@ fn parts_of_an_rdb_file() {
 #[test]
 fn tsv_comes_back() {
     comes_back("file.tsv", b"k\tv\nempty\t\n\\t\\n\t\\r\\\\\nbytes\t\xff\x00\x01\n", &[]);
-    // Only the first of these says that it is UTF-8.
+    // Only the first U+FEFF is a byte order mark. The others are part of the keys.
     comes_back("file.tsv", "\u{feff}\u{feff}k\tv\n\u{feff}l\tv\n".as_bytes(), &[]);
 }
 

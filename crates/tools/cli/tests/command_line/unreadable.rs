@@ -1,4 +1,5 @@
-//! One invalid key is named, fails each copy, and does not make the other keys unreachable.
+//! Tests that a single invalid key fails every kind of copy with an error that names it, and that
+//! the other keys can still be copied.
 
 use aryavarth::{Effect, KvStore, WriteBatch};
 use aryavarth_backup::{Archive, Copied, Directory, OneOff, Slots};
@@ -25,7 +26,8 @@ fn stream_without_fields() -> Vec<u8> {
     [numbers(&[5, 0, 0, 0, 1]), listpack::EMPTY.to_vec(), numbers(&[5, 0]), block].concat()
 }
 
-/// Returns that stream as an earlier release has written it to backups and RDB files.
+/// Returns the `DUMP` payload of a stream entry without fields, as an earlier release wrote it to
+/// backups and RDB files.
 fn invalid_payload() -> Vec<u8> {
     rdb::encode(&types::unpack(ValueType::Stream.tag(), &stream_without_fields()).unwrap())
 }
@@ -48,7 +50,8 @@ fn store_with_invalid_key() -> Place {
     place
 }
 
-/// Writes the backup `copy` with these commands for database 0. The word `BAD` is an invalid payload.
+/// Writes a backup named `copy` that contains the given commands for database 0. The argument `BAD`
+/// is replaced by an invalid payload.
 fn write_backup(place: &Place, lines: &[&str]) {
     std::fs::create_dir(place.path("copy")).unwrap();
     let backup = OneOff::begin(&Archive::new(Directory(place.path("copy")))).unwrap();
@@ -115,7 +118,8 @@ fn a_stored_invalid_key_fails_each_copy_until_it_is_deleted() {
 #[test]
 fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
     let place = Place::new();
-    // The first command of `half` succeeds, but a part of a value is never restored.
+    // The first command for the key `half` succeeds and the second fails, so the partial value must
+    // be removed.
     let lines =
         ["SET a 1", "RESTORE bad 0 BAD", "XADD half 2-0 f v", "XADD half 1-0 f v", "SET z 2"];
     write_backup(&place, &lines);
@@ -137,7 +141,7 @@ fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
     at(port, &place, &restore).success().stderr(contains("key \"bad\""));
 }
 
-/// The log of a continuous backup has such commands.
+/// The log of a continuous backup can rename, copy, move or rewrite a key after it was skipped.
 #[test]
 fn a_restore_follows_a_skipped_key_through_later_commands() {
     let place = Place::new();

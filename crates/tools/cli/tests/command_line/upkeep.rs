@@ -1,4 +1,5 @@
-//! `verify`, `compact`, `backup`, `restore`, `log`, `completions`; KVS1 directories.
+//! Tests for `verify`, `compact`, `backup`, `restore`, `log` and `completions`, and for directories
+//! in the legacy KVS1 format.
 
 use std::fs;
 use std::path::Path;
@@ -66,7 +67,7 @@ fn a_restore_that_a_signal_ends_leaves_nothing_behind() {
     place.text(&["import", "a.tsv"]);
     place.run(&["backup", "--hard-links", "copy"]).success();
     let target = place.path("new/store");
-    // The copy may be complete before the signal arrives.
+    // Retry, because the copy may finish before the signal arrives.
     for _ in 0..20 {
         let mut child = std::process::Command::new(crate::program())
             .current_dir(place.directory.path())
@@ -106,7 +107,7 @@ fn a_backup_is_read_where_nothing_can_be_written() {
         command.arg(program).args(arguments).current_dir(place.directory.path()).assert()
     };
     run(Path::new("touch"), &["copy/file"]).failure();
-    // The first time it has no file for the lock.
+    // Run twice: the backup has no lock file in the first iteration, and has one in the second.
     for restored in ["one", "other"] {
         run(crate::program(), &["--dir", "copy", "verify"]).success();
         run(crate::program(), &["--dir", "copy", "get", "k"]).success().stdout("v\n");
@@ -280,7 +281,7 @@ fn compaction_keeps_to_a_budget() {
     let done = place.json(&["compact", "--budget", "4MB"]);
     assert_eq!(done["segments"], 1);
     assert!(done["bytes_freed"].as_u64().unwrap() > 5_900_000, "{done}");
-    // It reads 6 MB.
+    // Reading 6 MB at 4 MB/s must take more than a second.
     assert!(started.elapsed() > std::time::Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(place.text(&["get", "k"]).len(), 60_001);
     place.run(&["compact", "--budget", "1kB"]).code(2).stderr(contains("at least 64KiB"));
@@ -293,7 +294,7 @@ fn compaction_reports_the_corruption_that_it_left_alone() {
     place.text(&["set", "a", "1"]);
     place.text(&["set", "b", "a value to be corrupted"]);
     place.text(&["set", "a", "2"]);
-    // So that opening does not read the log again.
+    // Compact to write a checkpoint, so that opening the store does not read the corrupted record.
     place.text(&["compact"]);
     place.text(&["set", "a", "3"]);
     let folder = place.path("store/segments");

@@ -1,4 +1,4 @@
-//! `set`, `get` and `rm`.
+//! Tests for `set`, `get` and `rm`.
 
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,5 @@
-//! The same data goes through each way out of a store, and back. A new way joins by one row of [`WAYS`].
+//! Round-trips the same data through every method of moving it out of a store. To cover a new
+//! method, add a row to [`WAYS`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +12,8 @@ use predicates::str::contains;
 
 use crate::Place;
 
-/// Takes the data of the first node to the directory of the second, which has no store yet.
+/// A transfer method: copies the data of a running node into a directory that does not contain a
+/// store yet.
 type Way = fn(Node, &Place);
 
 pub const WAYS: &[(&str, Way)] = &[
@@ -37,16 +39,16 @@ pub const WAYS: &[(&str, Way)] = &[
 ];
 
 const LIBRARY: &str = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
-/// A deadline that has not passed.
+/// An expiry time far in the future, in Unix milliseconds.
 const LATER: u64 = 4_102_444_800_000;
 
 #[derive(Clone, Copy)]
 enum Size {
-    /// One record.
+    /// Small enough for each collection to be stored as a single record.
     Small = 3,
-    /// A record for each element.
+    /// Large enough for each collection to be split into element records.
     Large = 30,
-    /// Several pieces of a dump.
+    /// Large enough for each collection to span several pieces of a dump.
     Huge = 700,
 }
 
@@ -103,7 +105,7 @@ pub fn serve_with(place: &Place, settings: &[&str]) -> (TestServer, Connection, 
     (server, client, port)
 }
 
-/// The program with the address of a server, in the directory of `place`.
+/// Runs the CLI against the server on `port`, with `place` as the working directory.
 pub fn at(port: u16, place: &Place, arguments: &[&str]) -> Assert {
     let mut command = crate::aryavarth();
     command.current_dir(place.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
@@ -128,7 +130,8 @@ fn await_info(client: &mut Connection, text: &str) {
     eventually(text, || shown(&run(client, "INFO")).contains(text));
 }
 
-/// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, a function and an index.
+/// Populates databases 0 and 3 with values of every type, including expiry times and a consumer
+/// group, and adds a function and an index.
 fn fill(client: &mut Connection, size: Size) {
     let count = size as u64;
     let padding = if matches!(size, Size::Small) { 1 } else { 2000 };
@@ -173,7 +176,7 @@ fn fill(client: &mut Connection, size: Size) {
     }
 }
 
-/// The answers to commands that show all data, by the command.
+/// Reads back all test data, and returns the replies keyed by the command that produced them.
 fn contents(client: &mut Connection) -> BTreeMap<String, String> {
     let mut found = BTreeMap::from([("FCALL".into(), format!("{:?}", run(client, "FCALL one 0")))]);
     found.insert("FT._DUMP".into(), shown(&run(client, "FT._DUMP")));
@@ -203,7 +206,8 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
             };
             for read in reads.into_iter().chain([format!("PEXPIRETIME {key}")]) {
                 let reply = match run(client, &read) {
-                    // The second and third pair describe the blocks in which the entries are stored.
+                    // Ignore the second and third fields, which describe the stream's internal
+                    // block layout.
                     Reply::Array(mut pairs) if read.starts_with("XINFO STREAM") => {
                         pairs.drain(2..6);
                         Reply::Array(pairs)
@@ -228,7 +232,7 @@ pub fn shown(reply: &Reply) -> String {
     }
 }
 
-// --- the ways ---
+// --- transfer methods ---
 
 fn save(mut from: Node, to: &Place, format: &str, header: &[u8]) {
     run(&mut from.client, &format!("CONFIG SET rdb-format {format}"));
@@ -251,7 +255,8 @@ fn rdb_file_of_client(from: Node, to: &Place) {
     client.assert().success();
 }
 
-/// `write` runs once the replica has its snapshot.
+/// Transfers the data by replication. `write` runs after the replica has loaded its initial
+/// snapshot.
 fn follow(mut from: Node, to: &Place, write: fn(&mut Node)) {
     let (server, mut replica, _) = serve(to);
     run(&mut replica, &format!("REPLICAOF 127.0.0.1 {}", from.port));
@@ -403,12 +408,14 @@ fn each_way_out_keeps_everything() {
     check_all_ways(&[Size::Small, Size::Large]);
 }
 
-/// The other ways send a value at once.
+/// Backups split a huge value across several commands, unlike the other transfer methods, which
+/// send it whole.
 #[test]
 fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
     let mut from = Node::filled(&[Size::Huge]);
     for line in [
-        // One pending entry is deleted, and one group has read all entries.
+        // Cover two edge cases: a pending entry that has been deleted, and a group that has read
+        // every entry.
         "XCLAIM stream700 group cid 0 2-1 350-1 699-1 TIME 1000 RETRYCOUNT 7 FORCE",
         "XDEL stream700 350-1 1-1",
         "XGROUP CREATE stream700 late $ ENTRIESREAD 700",

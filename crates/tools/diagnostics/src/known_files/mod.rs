@@ -1,9 +1,13 @@
-//! The list of RDB and append-only files that a store has written or loaded. Both programs add to
-//! it, and a server compares the directory with it at each start.
+//! Tracks the RDB and append-only files that a store has written or loaded.
 //!
-//! The list is in the folder of the store, so it moves and ends with the store. It identifies a file
-//! by name and content, which survive a copy of the volume. It also has the inode and the times of
-//! each file. They count only while the store has its `Place`.
+//! A `dump.rdb` next to a store may be the store's own earlier snapshot, or a file that an operator
+//! put there. To tell them apart, both the server and the command-line tool add their files to a
+//! list, and the server compares the directory with that list at every startup.
+//!
+//! The list is kept in the store's folder, so it is moved and deleted along with the store. It
+//! identifies files by name and content, both of which survive copying the volume. It also records
+//! each file's inode and timestamps, but these are trusted only while the store's `Place` is
+//! unchanged.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
 mod outdated;
@@ -23,58 +27,64 @@ pub use self::outdated::{OUTDATED, mark_files_outdated, mark_manifest, outdated_
 use self::stamp::{Inode, Stamp};
 use crate::rdb_header::Header;
 
-/// A file beside the store. It exists while the files for a Redis have all data of the store: from a
-/// shutdown until the next start, or the next write of the command line.
+/// Name of a marker file next to the store, which exists while the Redis-format files contain all
+/// of the store's data. That is the case from a shutdown until the next startup or the next write
+/// by the command-line tool.
 pub const HANDOVER: &str = "handed-over-to-redis";
 pub const LIST: &str = "known-files";
 const ANCHOR: &str = "known-files.anchor";
-/// Number of bytes at each end of a file in its fingerprint. An RDB file ends with a checksum.
+/// Number of bytes from each end of a file that are hashed into its fingerprint. For an RDB file,
+/// this includes the trailing checksum.
 const SAMPLE: u64 = 4096;
 
-/// How a store knows a file.
+/// The relationship between a store and a Redis-format file in its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Relation {
-    /// The file is an earlier state of the store, so it may be overwritten.
+    /// The store wrote the file as a snapshot of an earlier state, so it may be overwritten.
     Written,
-    /// The same, but a client has written it, as `redis-cli --rdb` does. It may be incomplete.
+    /// The file is an earlier snapshot of the store that was written by a client such as
+    /// `redis-cli --rdb`. It may be incomplete.
     Sent,
-    /// The store has taken its place. The file may have data that the load has skipped.
+    /// The store has superseded the file, which may still contain data that was skipped during
+    /// loading.
     Superseded,
-    /// The file was not loaded, as `appendonly` chose the other kind.
+    /// The file was not loaded, because the `appendonly` setting selected the other file format.
     Ignored,
 }
 
-/// The settings that say in which files a Redis has its data.
+/// The configured names of the files in which Redis keeps its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileNames {
     pub rdb: String,
-    /// The folder and the name, with `appendonly yes`.
+    /// The directory and name of the append-only file, if `appendonly` is enabled.
     pub append_only: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Entry {
-    /// Relative to the directory of the store.
+    /// The file's path relative to the store's directory.
     name: PathBuf,
     fingerprint: String,
     relation: Relation,
     stamp: Option<Stamp>,
-    /// The file may not have this name yet.
+    /// Whether the rename that gives the file this name may not have happened yet.
     #[serde(default)]
     is_pending: bool,
-    /// The file was sent, but an operator may have put it here.
+    /// Whether the file, although it matches one sent to a client, may be a backup that an operator
+    /// restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_be_backup: bool,
 }
 
-/// The RDB file that a client has asked for last.
+/// The most recent RDB transfer requested by a client.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Transfer {
     mark: String,
-    /// Seconds since 1970. A file that was written later is a copy.
+    /// The deadline for the client to write the file, in Unix seconds. A file modified later is
+    /// considered a copy.
     until: u64,
-    /// The server has looked for the file well after `until`.
+    /// Whether the server has already checked for the file well after the `until` deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_expired: bool,
 }
@@ -84,14 +94,16 @@ struct Transfer {
 pub struct Origin {
     /// The [`digest`] of the files.
     pub digest: String,
-    /// The last write of the load. While the store has no later one, the files have all its data.
+    /// Sequence number of the last write made while loading the files. Until the store has a later
+    /// write, the files contain all of its data.
     pub sequence: u64,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct List {
     entries: Vec<Entry>,
-    /// Those of the last server at its start, and after a `CONFIG SET`.
+    /// The file names that the last server was configured with, at startup and after a
+    /// `CONFIG SET`.
     names: Vec<FileNames>,
     transfer: Option<Transfer>,
     place: Option<Place>,
@@ -99,12 +111,14 @@ struct List {
     origin: Option<Origin>,
 }
 
-/// It changes if the store is copied, moved, or restored in the same directory.
+/// Identifies a store's physical location on disk. The value changes if the store is copied, moved,
+/// or restored into the same directory.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Place {
     directory: Inode,
     list: Inode,
-    /// An empty file beside the list, which cannot contain its own time.
+    /// The stamp of an empty file next to the list, needed because the list cannot contain its own
+    /// modification time.
     anchor: Stamp,
 }
 
@@ -127,19 +141,21 @@ pub struct KnownFiles {
 }
 
 impl KnownFiles {
-    /// Reads the list of the store in `directory`. A missing or corrupt list knows no file.
+    /// Reads the known-files list of the store in `directory`. A missing or corrupt list is treated
+    /// as empty.
     pub fn read(directory: &Path) -> io::Result<KnownFiles> {
         let folder = KvStore::folder(&OsDisk::new(), directory).map_err(io::Error::other)?;
         KnownFiles::read_in(directory, folder.ok_or(ErrorKind::NotFound)?)
     }
 
-    /// The same for a store whose folder has another name.
+    /// Reads the known-files list from `folder`, for a store whose folder does not have the usual
+    /// name.
     pub fn read_in(directory: &Path, folder: PathBuf) -> io::Result<KnownFiles> {
         let text = match fs::read(folder.join(LIST)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        // Early builds wrote only the entries.
+        // Also accept a bare array of entries, which is the format that early builds wrote.
         let on_disk = match serde_json::from_slice(&text) {
             Ok(entries) => List { entries, ..List::default() },
             Err(_) => serde_json::from_slice(&text).unwrap_or_default(),
@@ -158,7 +174,7 @@ impl KnownFiles {
         self.on_disk == List::default()
     }
 
-    /// Whether the store was not copied or restored since the list was written.
+    /// Returns whether the store has been neither copied nor restored since the list was written.
     pub fn is_in_place(&self) -> bool {
         self.is_in_place
     }
@@ -169,40 +185,40 @@ impl KnownFiles {
         self.list.entries.iter().find(|it| it.name == name && it.fingerprint == found)
     }
 
-    /// `None` if the file is unknown, or cannot be read.
+    /// Returns how `file` relates to the store, or `None` if the file is unknown or unreadable.
     pub fn relation(&self, file: &Path) -> Option<Relation> {
         self.entry(file).map(|entry| entry.relation)
     }
 
-    /// Whether the store has written the file, or sent it to a client.
+    /// Returns whether `file` is a snapshot that the store wrote or sent to a client.
     pub fn is_earlier_state(&self, file: &Path) -> bool {
         matches!(self.relation(file), Some(Relation::Written | Relation::Sent))
     }
 
-    /// Whether a save may replace the file without keeping it.
+    /// Returns whether a save may overwrite `file` without preserving a copy.
     pub fn may_overwrite(&self, file: &Path) -> bool {
         self.is_earlier_state(file) && self.entry(file).is_some_and(|entry| !entry.may_be_backup)
     }
 
-    /// Whether a known file was written again, or replaced by a copy.
+    /// Returns whether a known file has been rewritten or replaced by a copy.
     pub fn is_rewritten(&self, file: &Path) -> bool {
         let stamps = Stamp::of(file).zip(self.entry(file).and_then(|entry| entry.stamp));
         stamps.is_some_and(|(now, then)| now != then)
     }
 
-    /// Whether the list has this name for a file that the store has written or loaded.
+    /// Returns whether the list records a file at this path that the store wrote or loaded.
     pub fn expects(&self, file: &Path) -> bool {
         let mut entries = self.list.entries.iter().filter(|it| it.relation != Relation::Ignored);
         entries.any(|it| !it.is_pending && self.directory.join(&it.name) == file)
     }
 
-    /// Whether the store has written a file with this [`fingerprint`].
+    /// Returns whether the store has written a file with this [`fingerprint`].
     pub fn has_written(&self, fingerprint: &str) -> bool {
         let mut entries = self.list.entries.iter();
         entries.any(|it| it.relation == Relation::Written && it.fingerprint == fingerprint)
     }
 
-    /// Adds a file, unless it is known.
+    /// Adds `file` to the list unless it is already known.
     pub fn note(&mut self, file: &Path, relation: Relation) -> io::Result<()> {
         match self.relation(file) {
             Some(_) => Ok(()),
@@ -210,8 +226,9 @@ impl KnownFiles {
         }
     }
 
-    /// Renames a file that the store has written. After a crash at any point, the list knows the
-    /// file that has the name `target`, if it knew the old one.
+    /// Renames a file written by the store to `target` and updates the list. This is crash-safe: if
+    /// the previous `target` was known, then whichever file has that name after a crash is known
+    /// too.
     pub fn rename(&mut self, written: &Path, target: &Path) -> io::Result<()> {
         self.add(target, written, Relation::Written)?;
         self.write()?;
@@ -222,7 +239,7 @@ impl KnownFiles {
         self.write()
     }
 
-    /// Adds the file at `present` under the name `file`.
+    /// Adds a list entry named `file` for the file that is currently at the path `present`.
     fn add(&mut self, file: &Path, present: &Path, relation: Relation) -> io::Result<()> {
         let name = file.strip_prefix(&self.directory).map_err(io::Error::other)?.to_owned();
         let fingerprint = fingerprint(present)?;
@@ -234,8 +251,9 @@ impl KnownFiles {
         Ok(())
     }
 
-    /// Recognises a missing file under its new name. Returns whether `file` is one. A backup may have
-    /// the same content: so neither a copy nor a file under a known name counts as renamed.
+    /// Checks whether `file` is a known file that has been renamed, and if so updates its entry and
+    /// returns `true`. A backup may have identical content, so neither a copy nor a file with an
+    /// already known name counts as renamed.
     pub fn follow_rename(&mut self, file: &Path) -> bool {
         if self.expects(file) {
             return false;
@@ -255,19 +273,22 @@ impl KnownFiles {
         true
     }
 
-    /// Notes that a client receives a file, and may write it until this second since 1970.
+    /// Records that an RDB file is being sent to a client, which may write it up to the time
+    /// `until`, in Unix seconds.
     pub fn note_transfer(&mut self, header: Header, until: u64) {
         self.list.transfer = Some(Transfer { mark: header.setting().1, until, is_expired: false });
     }
 
-    /// Adds `file` if the client of the last transfer has written it.
+    /// Adds `file` to the list if it was written by the client that received the most recent RDB
+    /// transfer.
     pub fn note_if_sent(&mut self, file: &Path) -> io::Result<()> {
         let is_late = self.list.transfer.as_ref().is_some_and(|transfer| transfer.is_expired);
         self.add_if_sent(file, is_late)
     }
 
-    /// The same at a start, which ignores an expired transfer: `mv` and `cp -p` keep the time of a
-    /// backup, so it would count as written by the client, however late it is put back.
+    /// Adds `file` to the list at startup if it came from an RDB transfer that has not expired.
+    /// Expired transfers are ignored because `mv` and `cp -p` preserve modification times, so a
+    /// restored backup would look as if the client had written it, however late it was restored.
     pub fn note_if_just_sent(&mut self, file: &Path) -> io::Result<()> {
         self.list.transfer.take_if(|transfer| transfer.is_expired);
         self.add_if_sent(file, true)
@@ -289,7 +310,8 @@ impl KnownFiles {
         self.list.transfer = None;
     }
 
-    /// Marks the transfer as expired if its file was due before this second since 1970.
+    /// Marks the last RDB transfer as expired if its deadline is earlier than the Unix time
+    /// `second`.
     pub fn expire_transfer_before(&mut self, second: u64) {
         if let Some(transfer) = &mut self.list.transfer {
             transfer.is_expired |= transfer.until < second;
@@ -308,12 +330,13 @@ impl KnownFiles {
         &self.list.names
     }
 
-    /// Forgets the names of the last server.
+    /// Records the file names configured at startup, replacing those of the previous server.
     pub fn begin_with(&mut self, names: FileNames) {
         self.list.names = vec![names];
     }
 
-    /// Keeps the names of the start, too: the next start may have either.
+    /// Records file names that were configured at runtime. The names from startup are kept as well,
+    /// because the next startup may use either set.
     pub fn continue_with(&mut self, names: FileNames) {
         self.list.names.truncate(1);
         if !self.list.names.contains(&names) {
@@ -321,7 +344,8 @@ impl KnownFiles {
         }
     }
 
-    /// Forgets the files that were removed or replaced. If one returns, an operator has put it back.
+    /// Drops the entries of files that were deleted or replaced. If such a file reappears, an
+    /// operator must have restored it.
     pub fn forget_missing(&mut self) {
         self.list.entries.retain(|entry| match fingerprint(&self.directory.join(&entry.name)) {
             Ok(found) => found == entry.fingerprint,
@@ -333,7 +357,7 @@ impl KnownFiles {
         self.list.entries.retain(|entry| files.contains(&self.directory.join(&entry.name)));
     }
 
-    /// Accepts all that has happened to the known files so far.
+    /// Accepts the current on-disk state of the known files as the new baseline.
     pub fn refresh(&mut self) {
         self.forget_missing();
         for entry in &mut self.list.entries {
@@ -342,7 +366,7 @@ impl KnownFiles {
         }
     }
 
-    /// Makes the changes durable. Needs no space if there are none.
+    /// Writes the list durably to disk. If nothing has changed, this requires no free disk space.
     pub fn write(&mut self) -> io::Result<()> {
         if self.list == self.on_disk && (self.is_in_place() || self.is_empty()) {
             return Ok(());
@@ -366,7 +390,8 @@ impl KnownFiles {
 /// Creates a private file. Under root, it is given to the owner of its directory like the files of the
 /// store, because the service could otherwise not read it after an administrator's command.
 fn create(path: &Path) -> io::Result<File> {
-    // It may not exist. Otherwise the next call reports the error.
+    // The file may not exist. If removal fails for another reason, creating the file reports an
+    // error.
     let _ = fs::remove_file(path);
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     if rustix::process::geteuid().is_root() {
@@ -391,8 +416,8 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-/// Called before a write to the store in `directory`. The files for a Redis then lack data, so a
-/// server must not prefer them to the store.
+/// Removes the handover marker before a write to the store in `directory`. The write makes the
+/// Redis-format files stale, so a server must no longer prefer them to the store.
 pub fn end_handover(directory: &Path) -> io::Result<()> {
     let note = directory.join(HANDOVER);
     if !note.exists() {
@@ -428,7 +453,7 @@ pub fn digest_while(
     Ok(format!("{:032x}", hash.digest128()))
 }
 
-/// A hash of both ends of a file, and its length.
+/// Returns a cheap fingerprint of a file, consisting of a hash of both ends and the file's length.
 pub fn fingerprint(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();

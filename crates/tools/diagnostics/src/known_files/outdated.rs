@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{HANDOVER, KnownFiles, Relation, end_handover, replace, sync_parent};
 
-/// Redis prints this line, and does not start.
+/// The line that marks append-only files as outdated. Redis prints it and refuses to start.
 pub const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
                         aryavarth-server here and stop it with SIGTERM. To lose the newer data, remove this line.\n";
 
@@ -28,12 +28,13 @@ pub fn mark_manifest(manifest: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let marked = format!("{OUTDATED}{lines}");
-    // A full volume has no room for a new manifest, but the block of the old one has.
+    // Fall back to overwriting in place. A full volume has no room for a new manifest, but the old
+    // one's block has spare space.
     replace(manifest, &marked).or_else(|error| overwrite(manifest, &marked).or(Err(error)))?;
     Ok(true)
 }
 
-/// Replaces the content of an existing file in place by a longer text.
+/// Overwrites an existing file in place. `text` must be longer than its current content.
 fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     file.write_all(text.as_bytes())?;

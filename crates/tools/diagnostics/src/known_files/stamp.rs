@@ -1,4 +1,5 @@
-//! What the file system says of a file. It shows that a file with the same content was put back.
+//! File system metadata that reveals when a file has been replaced by another with the same
+//! content.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inode {
     number: u64,
-    /// File systems use the number of a removed inode again.
+    /// The creation time, needed because file systems reuse the numbers of deleted inodes.
     created: Option<SystemTime>,
 }
 
@@ -25,7 +26,8 @@ impl Inode {
     }
 }
 
-/// It changes if the file is written again or replaced, but not by a rename, a link or `chown`.
+/// A file's inode and modification time. The stamp changes when the file is rewritten or replaced,
+/// but not on a rename, a link or `chown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     inode: Inode,

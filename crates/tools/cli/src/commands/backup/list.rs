@@ -1,4 +1,4 @@
-//! `backups`: lists the histories of a place, and checks their objects.
+//! `backups`: lists the backup histories at a location and verifies their objects.
 
 use aryavarth_backup::{Catalog, Error, History, Plan, Timestamp, Until};
 use serde::Serialize;
@@ -14,7 +14,7 @@ struct Listing {
     history: String,
     full_backups: Vec<FullBackup>,
     restorable: Vec<Window>,
-    /// Why the newest writes cannot be restored.
+    /// The reason why the latest writes cannot be restored, or `None` if they can.
     end_unreachable: Option<String>,
     corrupt: Vec<String>,
 }
@@ -32,7 +32,8 @@ struct Window {
     to: String,
 }
 
-/// Runs `backups`. Fails after the list if an object is corrupt, or the newest writes cannot be restored.
+/// Runs `backups`. After printing the list, fails if any object is corrupt or the latest writes
+/// cannot be restored.
 pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
     let histories = Place::of(&arguments.source).open()?.histories()?;
     let newest = histories.last().ok_or(Error::Empty)?;
@@ -44,7 +45,7 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
     }
     for listing in &listings {
         let mut lines = vec![format!("history      {}", listing.history)];
-        // Single and replicated servers store all their keys as shard 1.
+        // Standalone and replicated servers back up all their keys as shard 1.
         let is_sharded = listing.full_backups.iter().any(|full| full.shard > 1);
         for FullBackup { shard, time, state } in &listing.full_backups {
             let shard = if is_sharded { format!("shard {shard}  ") } else { String::new() };

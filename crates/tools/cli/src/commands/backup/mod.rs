@@ -1,4 +1,7 @@
-//! `backup`, `restore` and `backups`. The crate `backup` has the format.
+//! The `backup`, `restore` and `backups` subcommands.
+//!
+//! A logical backup stores data as the commands that recreate it, so it can be taken from a
+//! directory or a server and restored to either. The backup crate defines the format.
 //!
 //! ```text
 //!  a directory ─ store ───┐                       ┌─▶ aryavarth-server runs the commands ─▶ a new store
@@ -35,16 +38,16 @@ use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::now;
 
-/// What a backup has.
+/// The amount of data in a backup.
 #[derive(Clone, Copy, Default)]
 struct Size {
     keys: u64,
-    /// Of its commands.
+    /// Total length of the backup's encoded commands, in bytes.
     bytes: u64,
 }
 
-/// Runs `backup`. Fails with [`Exit::NotEmpty`] if the target has anything. A backup that fails
-/// is removed.
+/// Runs `backup`. Fails with [`Exit::NotEmpty`] if the target is not empty. A partial backup is
+/// removed on failure.
 pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result<()> {
     if arguments.hard_links {
         return link(&arguments.to, context, output);
@@ -63,7 +66,8 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
         }
         remote => {
             let backup = OneOff::begin(&remote.open()?)?;
-            // If the storage has failed, the rest stays, and is listed as incomplete.
+            // Cleanup is best effort. If the storage itself has failed, the leftovers remain and
+            // are listed as an incomplete backup.
             write(&backup, context, style).inspect_err(|_| _ = backup.discard())?
         }
     };
@@ -73,7 +77,7 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
     output.result(&json!({ "keys": keys, "bytes": bytes, "time": time }), &text)
 }
 
-/// Returns the size and the time of the backup.
+/// Writes and seals the backup, and returns its size and timestamp.
 fn write(backup: &OneOff, context: &Context, style: Style) -> Result<(Size, u64)> {
     let size = match context.location() {
         Location::Server(endpoint) => server::copy(endpoint, backup, style)?,
@@ -108,7 +112,7 @@ fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     refuse_mistyped_url(to)?;
     let store = context.read_directory(context.directory()?)?;
     let report = copy_to(to, || store.backup(to))?.map_err(|error| {
-        // The hint for a store in use is about the source.
+        // Override the default hint for a locked store, which would wrongly point at the source.
         Failure::from(error).hinted(Exit::Locked, "another copy is written there: wait for its end")
     })?;
     show_files("backed up", &report, output)

@@ -1,4 +1,8 @@
-//! Gives the copies of all shards one moment.
+//! Takes a snapshot that is consistent across all shards of a cluster.
+//!
+//! Each shard leader is told to pause writes and take a snapshot (`HOLD`). Writes resume
+//! (`RELEASE`) only after every leader has replied. There is therefore an instant at which all
+//! shards are paused, and every snapshot reflects the state at that instant.
 //!
 //! ```text
 //!  node 1   HOLD ├──── writes wait ───┼──┤ RELEASE
@@ -6,7 +10,8 @@
 //!                                the moment: all have answered, and none is released
 //! ```
 //!
-//! A node also releases its writes if the connection ends, or after a time limit. Its copy then fails.
+//! A node also resumes writes if the connection closes or a timeout expires, in which case its part
+//! of the backup fails.
 
 use std::time::Duration;
 
@@ -20,14 +25,16 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::remote::{Effect, Link, unexpected};
 
-/// Timeout while a node waits for another copy of its store.
+/// Reply timeout for a request that may have to wait for another copy of the node's store to
+/// finish.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What a node reads.
+/// The source from which a node reads its data for a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Basis {
     Snapshot,
-    /// A copy of its store, after the writes have exceeded the limits of a snapshot.
+    /// Read from a copy of the node's store. This is the fallback when concurrent writes exceed the
+    /// limits of a snapshot.
     Copy,
 }
 
@@ -37,13 +44,14 @@ impl Basis {
     }
 }
 
-/// A node that is ready to send these shards, in this order.
+/// A connection to a node that has taken its snapshot, and the shards it will send, in order.
 pub(super) struct Source {
     pub link: Link,
     pub shards: Vec<(u16, Copied)>,
 }
 
-/// Sources that have each slot once, as of one moment. A single server has no `status`.
+/// Takes a consistent snapshot and returns the nodes to read it from, which together cover every
+/// slot exactly once. `status` is `None` for a standalone server.
 pub(super) fn fix(link: Link, status: Option<&ClusterStatus>, basis: Basis) -> Result<Vec<Source>> {
     let has_several =
         |it: &&ClusterStatus| it.shards.iter().filter(|it| it.slots.is_some()).count() > 1;
@@ -63,7 +71,8 @@ pub(super) fn fix(link: Link, status: Option<&ClusterStatus>, basis: Basis) -> R
     Ok(sources)
 }
 
-/// Connects to all leaders first, so that no write waits for a node that is down.
+/// Connects to every shard leader. This is done before pausing writes, so that an unreachable node
+/// cannot prolong the pause.
 fn leaders(link: &Link, status: &ClusterStatus) -> Result<Vec<Link>> {
     let shards = || status.shards.iter().filter(|it| it.slots.is_some());
     if shards().any(|it| it.leader.is_none()) {
@@ -85,7 +94,8 @@ fn ask_all(links: &mut [Link], command: &Command) -> Result<Vec<Value>> {
     links.iter_mut().map(|link| link.answer(Effect::Reads)).collect()
 }
 
-/// The only shard needs no second step.
+/// Starts the dump of a server with a single shard, which does not need the two-phase `HOLD` and
+/// `RELEASE`.
 fn begin(mut link: Link, basis: Basis) -> Result<Source> {
     let timeout = link.endpoint().timeout;
     if basis == Basis::Copy {

@@ -1,4 +1,5 @@
-//! Where a backup is. The server's program has the client for object storage, so it runs as a child.
+//! Backup locations: a local directory or an object storage URL. Only the server binary contains an
+//! object storage client, so it is run as a child process to access URLs.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -14,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 pub enum Place {
-    /// A path, or a `file://` URL.
+    /// A local directory, given as a path or a `file://` URL.
     Local(PathBuf),
     Url(String),
 }
@@ -33,7 +34,7 @@ impl Place {
         }
     }
 
-    /// As an argument of the server's program.
+    /// Returns the location as a command-line argument for the server binary.
     pub fn argument(&self) -> &OsStr {
         match self {
             Place::Local(path) => path.as_ref(),
@@ -48,7 +49,7 @@ impl Place {
         };
         let mut program = Command::new(serve::program());
         program.args(["--archive", "storage", url]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        // It ends when its input is closed.
+        // The child process exits when its standard input is closed.
         let child = program.spawn().map_err(|error| serve::cannot_start(&error))?;
         let (replies, requests) = child.stdout.zip(child.stdin).expect("both are pipes");
         Ok(Archive::new(Piped::new(replies, requests)))
@@ -62,7 +63,7 @@ pub fn refuse_mistyped_url(path: &Path) -> Result<()> {
     if !rest.is_some_and(|rest| rest.starts_with([':', ';']) || rest.starts_with("//")) {
         return Ok(());
     }
-    // Not quoted, as a URL may contain a password.
+    // The message does not quote the target, because a URL may contain a password.
     let text = "the target looks like a mistyped URL: write s3://BUCKET/PREFIX, or begin a local path with ./";
     Err(Failure::new(Exit::Usage, text))
 }

@@ -1,10 +1,11 @@
-//! `restore`: to a new directory, or to a running server or cluster.
+//! `restore`: restores a backup to a new directory, or to a running server or cluster. The method
+//! depends on the source and the destination:
 //!
 //! | source | to a directory | to a server |
 //! |---|---|---|
-//! | the files of a store | copies them | sends its keys |
-//! | a one-off backup | the server's program runs its commands | sends its commands |
-//! | a continuous backup | the same | sends the keys of a temporary store |
+//! | the files of a store | copy the files | send the store's keys |
+//! | a one-off backup | replay it with the server binary | send the backup's commands |
+//! | a continuous backup | replay it with the server binary | restore to a temporary store, then send its keys |
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -29,7 +30,7 @@ use crate::output::{Output, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::Endpoint;
 
-/// The exit codes of the server's program when it has failed.
+/// The exit codes with which the server binary reports a failed restore.
 const FAILURES: [Exit; 5] =
     [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::Input, Exit::ChangesLost];
 
@@ -81,7 +82,8 @@ fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) ->
     show_files("restored", &report, output)
 }
 
-/// The store appears in its directory only when it is complete.
+/// Restores a backup to the directory `to`. The store is built in a scratch directory and moved
+/// into place only once it is complete.
 fn to_directory(
     place: &Place,
     arguments: &Restore,
@@ -99,7 +101,8 @@ fn to_directory(
     output.result(&json, &text)
 }
 
-/// Returns the number of bytes sent, and the time of the backup.
+/// Restores a backup to a running server. Returns the number of bytes sent and the backup's
+/// timestamp.
 fn send_backup(
     place: &Place,
     arguments: &Restore,
@@ -108,7 +111,7 @@ fn send_backup(
     old: OldData,
     unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String)> {
-    // Before the long part, and before any client must wait.
+    // Check for existing data early, before doing any slow work or blocking the server's clients.
     old.check(endpoint)?;
     let History { archive, catalog, .. } = place.open()?.select(arguments.history.as_deref())?;
     let until = arguments.until.as_deref().map_or(Ok(Until::End), Until::parse)?;
@@ -118,14 +121,16 @@ fn send_backup(
         plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
         return Ok((replacement.commit(unreadable)?, Timestamp(plan.end.time).to_string()));
     }
-    // A log has commands that no single shard can run, such as `SWAPDB`.
+    // Replay into a temporary store first, because a log may contain commands that no single shard
+    // can run, such as `SWAPDB`.
     let scratch = Scratch::create(&std::env::temp_dir(), "restore", false)?;
     let store = scratch.join("store");
     let (_, time, _) = create_store(place, arguments, &store, unreadable)?;
     Ok((send_store(&store, context, endpoint, old, unreadable)?, time))
 }
 
-/// Returns the number of bytes sent.
+/// Replaces a server's data with the contents of the store in `from`. Returns the number of bytes
+/// sent.
 fn send_store(
     from: &Path,
     context: &Context,
@@ -159,7 +164,8 @@ fn show_sent(
     output.result(&json, &text)
 }
 
-/// Runs the server's program. Returns the number of keys, the time and the history.
+/// Runs the server binary to build a store from a backup. Returns the key count, the backup's
+/// timestamp and its history id.
 fn create_store(
     place: &Place,
     arguments: &Restore,

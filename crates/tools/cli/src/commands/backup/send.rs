@@ -1,4 +1,4 @@
-//! Replaces all data of a running server or cluster in one step, with `REPLACEDATA`.
+//! Atomically replaces all data on a running server or cluster, using `REPLACEDATA`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +12,14 @@ use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Endpoint, Link, databases, search_indexes, unexpected};
 use crate::spelling::named;
 
-/// Maximum bytes in a request. The limits of a server cannot be set below 1 MiB.
+/// Maximum payload of one request, in bytes. Every server accepts this size, because its limits
+/// cannot be set below 1 MiB.
 const BATCH: usize = 1000 << 10;
-/// Minimum timeout of a request. The last one waits until all shards have the new data.
+/// Minimum reply timeout. It is long because the final request waits until every shard has the new
+/// data.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What happens if the server has data.
+/// What a restore does if the destination server already contains data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OldData {
     Refuse,
@@ -44,17 +46,18 @@ impl OldData {
     }
 }
 
-/// The server keeps its old data if this is dropped before [`commit`](Replacement::commit).
+/// An in-progress replacement of all data on a server. If it is dropped before
+/// [`commit`](Replacement::commit), the server keeps its old data.
 pub struct Replacement {
     link: Link,
     batch: Vec<u8>,
-    /// The database that the batch has selected.
+    /// The database most recently selected in the pending batch, or `None` if the batch is empty.
     database: Option<u16>,
     progress: Progress,
     sent: u64,
-    /// Whether the restore continues after the server has refused a key.
+    /// Whether the restore continues after the server rejects a key.
     may_skip: bool,
-    /// The first error for each refused key, by database and name.
+    /// The first error for each rejected key, indexed by database and key name.
     refused: BTreeMap<(u16, Vec<u8>), String>,
 }
 
@@ -67,7 +70,8 @@ impl Replacement {
         let mut link = endpoint.connect()?;
         link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
         link.ask(&cmd("REPLACEDATA").arg("BEGIN"), Effect::Reads)?;
-        // No client can write any more.
+        // Check for existing data now that client writes are blocked, so that the check cannot race
+        // with them.
         old.check(endpoint)?;
         let progress = Progress::new("restoring", Unit::Bytes);
         Ok(Replacement {
@@ -81,7 +85,7 @@ impl Replacement {
         })
     }
 
-    /// Adds a packed command.
+    /// Queues a RESP-encoded command for `database`, first sending the pending batch if it is full.
     pub fn add(&mut self, database: u16, command: &[u8]) -> Result<()> {
         if self.batch.len() + command.len() > BATCH {
             self.flush()?;
@@ -93,11 +97,12 @@ impl Replacement {
         Ok(())
     }
 
-    /// Returns the number of bytes sent. Fails with [`Exit::OutcomeUnknown`] if the server has
-    /// either the old data or the new data.
+    /// Makes the server switch to the new data, and returns the number of bytes sent. Fails with
+    /// [`Exit::OutcomeUnknown`] if it is unknown whether the switch happened.
     pub fn commit(mut self, unreadable: &mut UnreadableKeys) -> Result<u64> {
         self.flush()?;
-        // The other commands of a refused key may have created a part of its value.
+        // Delete each rejected key, because other commands for the same key may have created part
+        // of its value.
         for ((database, key), message) in std::mem::take(&mut self.refused) {
             unreadable.skip(&message)?;
             self.add(database, &cmd("DEL").arg(key).packed())?;
@@ -124,7 +129,8 @@ impl Replacement {
         Ok(())
     }
 
-    /// Reads the reply to `REPLACEDATA TRY`. Fails at a refused key, unless it may be skipped.
+    /// Records the rejected keys listed in a `REPLACEDATA TRY` reply. Fails at the first one unless
+    /// skipping is allowed.
     fn note_refused(&mut self, reply: Value) -> Result<()> {
         let malformed = |value: &Value| unexpected("REPLACEDATA", value, self.link.name());
         let Value::Array(all) = &reply else { return Err(malformed(&reply)) };

@@ -1,8 +1,9 @@
-//! Copies all shards as of [one moment](super::moment), each from the node that led it then. A single
-//! server is one shard.
+//! Backs up a running server or cluster from a [consistent snapshot](super::moment). Each shard is
+//! read from the node that was its leader when the snapshot was taken. A standalone server is
+//! treated as a single shard.
 //!
-//! Later splits and handovers do not disturb the copy. If a node fails, its snapshot is lost, and the
-//! whole backup starts again.
+//! Later splits and leadership transfers do not affect the backup. If a node fails, however, its
+//! snapshot is lost and the whole backup restarts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,17 +24,20 @@ use crate::output::Style;
 use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Endpoint, Link, ServerKind, refusal, unexpected};
 
-/// Maximum number of attempts.
+/// Maximum number of times the backup is attempted before giving up.
 const ATTEMPTS: usize = 20;
-/// Delay between two attempts. A new leader may have to be elected.
+/// Delay between backup attempts, which allows time for a leader election.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Number of parts requested in advance, so that the node reads while this program writes.
+/// Number of pipelined `DUMPDATA NEXT` requests, so that the node can read ahead while this process
+/// writes.
 const AHEAD: usize = 3;
 
-/// The copy of another shard has failed, and the error is reported there.
+/// Silent error that aborts a thread after another shard's copy has failed and will report the
+/// cause.
 const ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
 
-/// Fails with [`Exit::Unreachable`] if a shard cannot be read.
+/// Copies every shard of the server into `backup`, restarting after node failures. Fails with
+/// [`Exit::Unreachable`] if a shard remains unreadable.
 pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result<Size> {
     let mut link = endpoint.connect()?;
     let status = match ServerKind::ask(&mut link) {
@@ -45,9 +49,11 @@ pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result
     let endpoint = Endpoint { others, ..link.endpoint().clone() };
     let basis = Mutex::new(Basis::Snapshot);
     let attempt = || {
-        // A new connection, as unread replies may remain on the last one.
+        // Open a new connection for each attempt, because the previous one may still have unread
+        // replies.
         let link = endpoint.connect()?;
-        // On a replicated server, the status would tie `link` to a follower.
+        // Query the status on a separate connection, because on a replicated server the query would
+        // pin `link` to a follower.
         let status = status.as_ref().map(|_| look(&mut link.again()?)).transpose()?;
         let sources = moment::fix(link, status.as_ref(), *basis.lock())?;
         let shown = Mutex::new((Progress::new("backing up", Unit::Bytes), 0));
@@ -79,7 +85,8 @@ fn of_redis(endpoint: &Endpoint) -> Failure {
         .hinted(Exit::Refused, format!("{import} copies its keys to a store"))
 }
 
-/// The alternatives if the first node fails.
+/// Returns the addresses of the cluster's other nodes, as fallbacks in case the connected node
+/// fails.
 fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
     status
         .nodes
@@ -88,18 +95,19 @@ fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
         .filter_map(|node| NodeAddress::parse(&node.client))
 }
 
-/// One attempt.
+/// State shared by the threads of one backup attempt.
 struct Reader<'b> {
     backup: &'b OneOff,
     next_basis: &'b Mutex<Basis>,
-    /// Whether a copy has failed. All others then stop.
+    /// Set when copying from any node fails, which tells the other threads to stop.
     has_failed: AtomicBool,
     /// The progress bar, and the number of bytes read.
     shown: Mutex<(Progress, u64)>,
 }
 
 impl Reader<'_> {
-    /// Reads all nodes at once, as their snapshots age meanwhile.
+    /// Copies from all nodes concurrently, so that their snapshots are held for as short a time as
+    /// possible.
     fn copy_all(&self, sources: Vec<Source>) -> Result<Size> {
         let copy = |source: Source| {
             self.copy(source).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
@@ -140,7 +148,8 @@ impl Reader<'_> {
         Ok(size)
     }
 
-    /// Returns the length of the commands. Fails if the copy of another shard has failed.
+    /// Appends the commands from one reply to `pieces` and returns their size in bytes. Fails if
+    /// another shard's copy has failed.
     fn add(&self, part: Vec<Value>, pieces: &mut Pieces<'_>, link: &Link) -> Result<u64> {
         if self.has_failed.load(Ordering::Relaxed) {
             return Err(ELSEWHERE);

@@ -1,4 +1,4 @@
-//! The commands that create the keys and functions of a store in a directory.
+//! Converts a local store into the commands that recreate its keys and functions.
 
 use std::io;
 
@@ -20,7 +20,7 @@ use crate::store::{
     Directory, catalog_entries, check_index, dump_failure, is_of_cluster, refuse_half_replaced,
 };
 
-/// The default of a server's `databases`.
+/// Default value of the server's `databases` setting.
 const DATABASES: u64 = 16;
 
 pub struct StoreCommands {
@@ -29,7 +29,8 @@ pub struct StoreCommands {
 }
 
 impl StoreCommands {
-    /// Fails with [`Exit::Input`] if commands cannot create all that the store has.
+    /// Prepares to dump `store`. Fails with [`Exit::Input`] if its contents cannot be fully
+    /// expressed as commands.
     pub fn of(store: KvStore) -> Result<StoreCommands> {
         let path = store.directory().display().to_string();
         if is_of_cluster(&store) {
@@ -60,14 +61,14 @@ impl StoreCommands {
         Ok(StoreCommands { store: directory.store, databases })
     }
 
-    /// What a server needs to accept all keys.
+    /// Returns the configuration that a server needs in order to accept all of the store's keys.
     pub fn settings(&self) -> String {
         let needed = self.databases.last().map_or(0, |(highest, _)| highest + 1);
         format!("databases {}\n", needed.max(DATABASES))
     }
 
-    /// Calls `add` with each database and packed command. Returns the number of keys.
-    /// Without `unreadable`, no option can skip a key with an invalid value.
+    /// Calls `add` with the database number and RESP encoding of each command, and returns the
+    /// number of keys. If `unreadable` is `None`, a key with an invalid value is always an error.
     pub fn visit(
         &self,
         mut unreadable: Option<&mut UnreadableKeys>,
@@ -100,7 +101,8 @@ impl StoreCommands {
                     (Ok(count), _) => keys += count,
                     (Err(Ok(invalid)), Some(unreadable)) => {
                         unreadable.skip(&invalid.to_string())?;
-                        // The earlier pieces of a large value have been added already.
+                        // Delete the skipped key, because earlier pieces of a large value may
+                        // already have been emitted.
                         add(*database as u16, cmd("DEL").arg(name).packed())?;
                     }
                     (Err(Ok(invalid)), None) => {

@@ -1,4 +1,4 @@
-//! The commands that change nodes, leaders and replicas of a cluster.
+//! The subcommands that change a cluster's membership, leadership and replication.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::failure::{Failure, Result, print_to_stderr};
 use crate::output::{Output, counted};
 use crate::remote::{Effect, Endpoint, Link};
 
-/// Delay between two checks whether an order is finished.
+/// Polling interval while waiting for a cluster operation to finish.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// `cluster init`
+/// Runs `cluster init`, which bootstraps a cluster and waits for its nodes to join.
 pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let mut command = cmd("CLUSTER").arg("INIT");
@@ -56,7 +56,7 @@ pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> 
     Err(Failure::new(Exit::Io, text))
 }
 
-/// `cluster add`
+/// Runs `cluster add`, which tells a waiting node to join and waits until it is active.
 pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Result<()> {
     let mut member = connect(context)?;
     let status = look(&mut member)?;
@@ -76,7 +76,8 @@ pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Re
             let text = format!("{} has exited or was refused: see its log", arguments.node);
             return Err(Failure::new(Exit::Refused, text));
         }
-        // Other nodes may join meanwhile. The new node reports `myself` only when it is a member.
+        // Poll the new node itself, because other nodes may be joining concurrently. It reports
+        // `myself` only once it is a member.
         let nodes = look(&mut waiting).map_or(Vec::new(), |status| status.nodes);
         if let Some(node) = nodes.iter().find(|node| node.myself && node.state == "active") {
             let text = format!("node {} has joined; replicas are being copied to it", node.id);
@@ -92,7 +93,7 @@ pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Re
     Err(Failure::new(Exit::Io, text))
 }
 
-/// `cluster drain`
+/// Runs `cluster drain`, which moves all replicas off a node.
 pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -> Result<()> {
     let chosen = &arguments.chosen;
     let mut link = connect(context)?;
@@ -104,14 +105,14 @@ pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -
     output.result(&json!({"node": id}), &progress(id, "drained", chosen, context))
 }
 
-/// `cluster undrain`
+/// Runs `cluster undrain`, which lets a node accept replicas again.
 pub(super) fn undrain(chosen: &Chosen, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let id = order(&mut link, "UNDRAIN", &chosen.node, None)?;
     output.result(&json!({"node": id}), &format!("node {id} takes replicas again"))
 }
 
-/// `cluster remove`
+/// Runs `cluster remove`, which drains a node and removes it from the cluster.
 pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let how = match (arguments.force, arguments.lost) {
@@ -137,7 +138,8 @@ pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output)
     output.result(&json!({"node": id}), &text)
 }
 
-/// Connects to a node that stays, as the removed node exits as soon as it is removed.
+/// Reconnects `link` to a node other than `leaving`, because a node exits as soon as it has been
+/// removed.
 fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
     let stays = |node: &&NodeStatus| node.id != leaving && node.state == "active";
     for node in status.nodes.iter().filter(stays) {
@@ -147,11 +149,13 @@ fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
     }
 }
 
-/// `cluster recover`
+/// Runs `cluster recover`, which shows the plan for recovering from a lost quorum or, with
+/// `--confirm`, executes it.
 pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let mode = mode_of(&mut link);
-    // The node waits for lost nodes, and has a timeout for each step.
+    // Disable the client timeout, because the server waits for the lost nodes and applies its own
+    // timeout to each step.
     link.set_timeout(None);
     let command = cmd("CLUSTER").arg("RECOVER");
     let reply = match &arguments.confirm {
@@ -183,7 +187,7 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
     output.result(&result, &format!("{}\n\n{advice}", plan.join("\n")))
 }
 
-/// `cluster set-address`
+/// Runs `cluster set-address`, which confirms a node's new peer address.
 pub(super) fn set_address(
     arguments: &SetAddress,
     context: &Context,
@@ -199,7 +203,7 @@ pub(super) fn set_address(
     output.result(&json!({"node": node, "peer": peer.to_string()}), &text)
 }
 
-/// `cluster rebalance`
+/// Runs `cluster rebalance`, which unpins leaders and redistributes them across the nodes.
 pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     link.ask(&cmd("CLUSTER").arg("REBALANCE"), Effect::Writes)?;
@@ -208,7 +212,7 @@ pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     output.result(&json!({"done": true}), text)
 }
 
-/// `cluster enable-sharding`
+/// Runs `cluster enable-sharding`, which converts a replicated server into a sharded cluster.
 pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     link.ask(&cmd("CLUSTER").arg("ENABLE-SHARDING"), Effect::Writes)?;
@@ -216,7 +220,7 @@ pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<
         .result(&json!({"done": true}), "the cluster is sharded: it has a shard for each host soon")
 }
 
-/// `cluster finalize`
+/// Runs `cluster finalize`, which raises the cluster version after an upgrade.
 pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let before = look(&mut link)?.cluster_version;
@@ -233,7 +237,7 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
     output.result(&json!({"cluster_version": version, "changed": version > before}), &text)
 }
 
-/// `cluster transfer`
+/// Runs `cluster transfer`, which moves leadership to the given node.
 pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let status = look(&mut link)?;
@@ -249,7 +253,7 @@ pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Out
     output.result(&json!({"node": id}), &format!("node {id} leads"))
 }
 
-/// `cluster replication-factor`
+/// Runs `cluster replication-factor`, which sets the desired number of replicas.
 pub(super) fn factor(arguments: &Factor, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let factor = &arguments.factor;
@@ -259,7 +263,8 @@ pub(super) fn factor(arguments: &Factor, context: &Context, output: &mut Output)
     output.result(&json!({"replication_factor": factor}), &text)
 }
 
-/// Returns the mode of a node, to choose the wording of a message. Unlike the status, this needs no other node.
+/// Returns whether the node is replicated or sharded, to choose the wording of a message. Unlike
+/// `CLUSTER STATUS`, this query does not depend on other nodes.
 fn mode_of(link: &mut Link) -> Mode {
     match link.info("cluster") {
         Ok(info) if info.get("cluster_enabled") == Some("0") => Mode::Replicated,
@@ -267,7 +272,8 @@ fn mode_of(link: &mut Link) -> Mode {
     }
 }
 
-/// Sends an order about a node, and returns the node's id. `how` is an optional last word.
+/// Sends the `CLUSTER` subcommand `what` for a node, and returns the node's id. `how` is an
+/// optional trailing argument such as `FORCE`.
 fn order(link: &mut Link, what: &str, node: &str, how: Option<&str>) -> Result<u64> {
     let id = find(&look(link)?, node)?.id;
     let order = cmd("CLUSTER").arg(what).number(id);
@@ -276,7 +282,8 @@ fn order(link: &mut Link, what: &str, node: &str, how: Option<&str>) -> Result<u
     Ok(id)
 }
 
-/// The cluster carries out a committed order even if this program stops.
+/// Adds a note to `failure` that the operation was already committed, so the cluster will complete
+/// it even though this process exits.
 fn ordered(failure: Failure) -> Failure {
     failure.after_part("the order was committed, so the cluster carries it out")
 }
@@ -288,12 +295,12 @@ fn progress(id: u64, goal: &str, chosen: &Chosen, context: &Context) -> String {
     format!("node {id} is being {goal}; {} shows when that is done", show_status(context))
 }
 
-/// The command line that shows the status of the cluster.
+/// Returns the `cluster status` command line to suggest to the user.
 fn show_status(context: &Context) -> CommandLine {
     context.command_line().words("cluster status")
 }
 
-/// The replicas that a node still has, as text. `None` if it has none.
+/// Returns a message saying how many replicas remain on a node, or `None` if there are none.
 fn node_left(status: &ClusterStatus, id: u64) -> Option<String> {
     let node = status.nodes.iter().find(|node| node.id == id)?;
     (node.shards > 0).then(|| {
@@ -302,7 +309,8 @@ fn node_left(status: &ClusterStatus, id: u64) -> Option<String> {
     })
 }
 
-/// Waits until `left` returns `None`, and prints what it returns until then.
+/// Polls the cluster status until `left` returns `None`, printing each new progress message that it
+/// returns.
 fn wait(link: &mut Link, left: impl Fn(&ClusterStatus) -> Option<String>) -> Result<()> {
     let mut said = String::new();
     while let Some(text) = left(&look(link)?) {
@@ -315,7 +323,7 @@ fn wait(link: &mut Link, left: impl Fn(&ClusterStatus) -> Option<String>) -> Res
     Ok(())
 }
 
-/// Finds a node by its id, the beginning of its name, or its client address.
+/// Finds a node by its id, a prefix of its name, or its client address.
 fn find<'s>(status: &'s ClusterStatus, named: &str) -> Result<&'s NodeStatus> {
     let exact = |node: &&NodeStatus| node.id.to_string() == named || node.client == named;
     if let Some(node) = status.nodes.iter().find(exact) {

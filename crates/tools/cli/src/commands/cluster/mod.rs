@@ -1,7 +1,8 @@
-//! `cluster`: commands for operators of a cluster.
+//! `cluster`: subcommands for administering a cluster.
 //!
-//! `start` runs nodes on this machine, and `fork` rewrites the directories of stopped ones. All other
-//! commands connect to any node of a running cluster, which forwards them if necessary.
+//! `start` runs nodes on this machine, and `fork` rewrites the directories of stopped nodes. All
+//! other subcommands connect to any node of a running cluster, which forwards the request if
+//! necessary.
 
 mod members;
 mod report;
@@ -44,8 +45,8 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
     }
 }
 
-/// Replaces this process with the server's program, which rewrites the directories. Returns only if
-/// that program cannot be started.
+/// Replaces this process with the server binary, which rewrites the directories. Returns only if
+/// the binary cannot be executed.
 fn run_fork(arguments: &Fork, style: Style) -> Failure {
     let style = if style == Style::Json { "json" } else { "text" };
     let mut server = Command::new(serve::program());

@@ -15,7 +15,7 @@ use crate::failure::{Failure, Result};
 use crate::output::{Output, Style};
 use crate::remote::{Effect, Link};
 
-/// Delay between two updates with `--watch`.
+/// Refresh interval for `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Clears the terminal and moves the cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -43,7 +43,8 @@ pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output)
     }
 }
 
-/// The exit code for scripts. The output has the reasons.
+/// Maps the cluster's health to an exit code for scripts. No message is added, because the status
+/// output already gives the reasons.
 fn verdict(state: Condition) -> Result<()> {
     match state {
         Condition::Ok => Ok(()),
@@ -64,10 +65,12 @@ fn ask(link: &mut Link, options: &[&str]) -> Result<String> {
     }
 }
 
-/// Returns the status with all Raft groups, which a replicated server lists only on request.
+/// Fetches the cluster status including all Raft groups, which a replicated server omits unless
+/// they are requested.
 pub fn look(link: &mut Link) -> Result<ClusterStatus> {
     let json = match ask(link, &["GROUPS"]) {
-        // Earlier releases refuse the option, and always list their groups.
+        // Older releases reject the `GROUPS` option but always list their groups, so retry without
+        // it.
         Err(failure) if failure.is(Exit::Refused) => ask(link, &[])?,
         answer => answer?,
     };

@@ -1,4 +1,4 @@
-//! `cluster start`: runs nodes as processes on this machine until Ctrl-C.
+//! `cluster start`: runs a local cluster as child processes until Ctrl-C is pressed.
 //!
 //! ```text
 //!  this process ─┬─ node 1: serve --cluster --init   127.0.0.1:7001, peers at :17001, DIR/node-1
@@ -6,7 +6,7 @@
 //!                └─ …                                what they log goes to DIR/node-N.log
 //! ```
 //!
-//! With the directory of an earlier start, it starts all nodes of that cluster.
+//! If the directory was used by an earlier run, all nodes of that cluster are restarted.
 #![expect(
     clippy::disallowed_methods,
     reason = "it starts processes, and looks after their files and time"
@@ -39,34 +39,36 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
 use crate::remote::{Endpoint, Link};
 
-/// Difference between a node's port for other nodes and its client port.
+/// Offset from a node's client port to its peer port.
 const PEERS_ABOVE: u16 = 10_000;
-/// Difference between the port of a node's admin endpoint and its client port.
+/// Offset from a node's client port to its admin port.
 const PAGES_ABOVE: u16 = 20_000;
-/// The identity file in a node's directory. A node with this file belongs to a cluster.
+/// Name of the identity file whose presence shows that a node's directory already belongs to a
+/// cluster.
 const CARD: &str = "cluster.toml";
-/// Delay between two checks of the nodes.
+/// How often the state of the nodes is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for answers of a node on this machine.
+/// How long to wait for a local node to respond.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a graceful shutdown of the nodes.
+/// How long the nodes are given to shut down gracefully before they are killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A node that runs as a process.
+/// A cluster node running as a child process.
 struct Process {
     number: u16,
     child: Child,
-    /// Whether its exit was reported.
+    /// Whether the process has exited and the user has been told.
     has_ended: bool,
 }
 
-/// Runs the command until a signal ends it.
+/// Runs the local cluster until a signal arrives or all nodes have exited.
 pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
     let asked = Arc::new(AtomicUsize::new(0));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         let asked = Arc::clone(&asked);
         let note = move || _ = asked.fetch_add(1, Ordering::SeqCst);
-        // A counter, to distinguish a second signal from the first.
+        // Signals are counted so that the first can request a graceful shutdown and the second can
+        // force it.
         watch(signal, note)?;
     }
     fs::create_dir_all(directory).map_err(|error| io(directory, &error))?;
@@ -87,8 +89,8 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
         match start(arguments, directory, &secret, number, member) {
             Ok(child) => {
                 nodes.push(Process { number, child, has_ended: false });
-                // New nodes start one after the other, so that their ids are in order. Existing
-                // members need each other and start together.
+                // New nodes start one at a time so that their ids are assigned in order. Existing
+                // members start together, because they need each other for a quorum.
                 if let Some(member) = member.filter(|_| is_new) {
                     await_member(arguments, member, nodes.len(), &asked);
                 }
@@ -113,7 +115,8 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
     }
 }
 
-/// A running node that belongs to the cluster. Nodes that were removed exit by themselves.
+/// Finds a running cluster member through which a new node can join. Not every started node
+/// qualifies, because nodes that were removed from the cluster exit on their own.
 fn member(arguments: &Start, nodes: &[Process], asked: &AtomicUsize) -> Option<u16> {
     let since = Instant::now();
     while !nodes.is_empty() && asked.load(Ordering::SeqCst) == 0 && since.elapsed() < ANSWER_TIMEOUT
@@ -143,8 +146,9 @@ fn port(arguments: &Start, number: u16) -> u16 {
     arguments.port + number - 1
 }
 
-/// The numbers of the nodes to start: the first `--nodes` ones, and all others that exist, as the
-/// cluster needs them. An existing node may be running already, started by the user.
+/// Returns the numbers of the nodes to start: the first `--nodes`, plus any others that already
+/// have a directory, because the cluster depends on them. Such extra nodes are skipped if the user
+/// is already running them.
 fn numbers(arguments: &Start, directory: &Path) -> Vec<u16> {
     let is_left = |number: &u16| {
         arguments.directory(directory, *number).exists()
@@ -154,7 +158,7 @@ fn numbers(arguments: &Start, directory: &Path) -> Vec<u16> {
     (1..=arguments.nodes).chain(others).collect()
 }
 
-/// Fails with [`Exit::Locked`] if one of the nodes runs already.
+/// Fails with [`Exit::Locked`] if any of the nodes is already running.
 fn refuse_running(arguments: &Start, directory: &Path, numbers: &[u16]) -> Result<()> {
     let running = |number: &u16| {
         let store = arguments.directory(directory, *number);
@@ -169,7 +173,7 @@ fn refuse_running(arguments: &Start, directory: &Path, numbers: &[u16]) -> Resul
     Err(Failure::new(Exit::Locked, text).hinted(Exit::Locked, format!("{status} shows its state")))
 }
 
-/// The id of the process that holds the lock of a store.
+/// Returns the PID of the process that holds a store's lock file, or `None` if it is not locked.
 fn holder(lock: &Path) -> Option<String> {
     let mut file = File::open(lock).ok()?;
     if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
@@ -180,8 +184,8 @@ fn holder(lock: &Path) -> Option<String> {
     Some(pid.trim().to_owned())
 }
 
-/// The `--addr` with which a process was started. `None` if it is unknown, as on other systems than
-/// Linux.
+/// Returns the `--addr` argument of a running process, or `None` if it cannot be determined, as on
+/// systems other than Linux.
 fn client_address(pid: &str) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut arguments = line.split(|byte| *byte == 0);
@@ -205,10 +209,10 @@ fn check_ports(arguments: &Start, numbers: &[u16]) -> Result<()> {
     Ok(())
 }
 
-/// The file with the secret of the nodes. It is generated when the cluster is created.
+/// Returns the path of the cluster's shared secret, generating the file on first use.
 fn secret(directory: &Path) -> Result<PathBuf> {
     let path = directory.join("secret");
-    // The file is empty if the disk was full when it was created.
+    // Regenerate an empty file, which is left behind if the disk was full when it was created.
     if fs::metadata(&path).is_ok_and(|secret| secret.len() > 0) {
         return Ok(path);
     }
@@ -253,13 +257,14 @@ fn start(
         .arg(format!("127.0.0.1:{}", client + PEERS_ABOVE))
         .arg("--cluster-secret-file")
         .arg(secret)
-        // Ctrl-C must reach only this process, which stops the nodes gracefully.
+        // Use a separate process group so that Ctrl-C reaches only this process, which then stops
+        // the nodes gracefully.
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
-    // Environment variables for another server must not apply: this process has to be able to
-    // connect to the nodes.
+    // Clear environment settings that are meant for another server, because they could prevent this
+    // process from connecting to the nodes.
     let settings = std::env::vars_os().map(|(name, _)| name);
     for name in settings.filter(|name| name.as_encoded_bytes().starts_with(b"ARYAVARTH_")) {
         command.env_remove(name);
@@ -281,10 +286,11 @@ fn start(
     Ok(child)
 }
 
-/// Writes the log of a node to its file, and prints errors.
+/// Copies a node's standard error to its log file, and echoes error lines to the user.
 fn relay(number: u16, stderr: std::process::ChildStderr, mut log: File) {
     for line in BufReader::new(stderr).lines().map_while(std::result::Result::ok) {
-        // A node must not stop because its log cannot be written.
+        // Ignore write errors and keep draining the pipe, so that an unwritable log file does not
+        // stop the node.
         let _ = writeln!(log, "{line}");
         if line.contains(" ERROR ") || line.starts_with("error") {
             print_to_stderr(&format!("node-{number} | {line}"));
@@ -296,8 +302,8 @@ fn log_path(directory: &Path, number: u16) -> PathBuf {
     directory.join(format!("node-{number}.log"))
 }
 
-/// Waits for a limited time until `member` knows this number of nodes. Another node may have to
-/// start first.
+/// Waits until `member` knows of `count` nodes. The wait is bounded, because the join may depend on
+/// a node that has not been started yet.
 fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsize) {
     let since = Instant::now();
     while asked.load(Ordering::SeqCst) == 0 && since.elapsed() < ANSWER_TIMEOUT {
@@ -310,7 +316,8 @@ fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsiz
     }
 }
 
-/// Waits until all running nodes have joined and have their replicas. Returns whether they have.
+/// Waits until all running nodes have joined and received their replicas. Returns `false` if a
+/// signal arrives or all nodes exit first.
 fn await_healthy(
     arguments: &Start,
     directory: &Path,
@@ -325,7 +332,8 @@ fn await_healthy(
         let text = match Link::open(&endpoint).and_then(|mut link| look(&mut link)) {
             Ok(status) => {
                 let active = status.nodes.iter().filter(|node| node.state == "active").count();
-                // The user may have added more nodes.
+                // There can be more active nodes than child processes if the user has added nodes
+                // manually.
                 if active >= running && status.is_stable() {
                     return true;
                 }
@@ -391,7 +399,7 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     print_to_stderr(&text);
 }
 
-/// Reports nodes that have exited by themselves. Returns the number of running nodes.
+/// Reports any nodes that have exited since the last call, and returns the number still running.
 fn report_ends(nodes: &mut [Process], directory: &Path) -> usize {
     let mut running = 0;
     for node in nodes {
@@ -427,7 +435,7 @@ fn stop(nodes: &mut [Process], asked: &AtomicUsize) {
     let since = Instant::now();
     for node in &mut *nodes {
         if matches!(node.child.try_wait(), Ok(None)) {
-            // The node may have exited by itself.
+            // Ignore errors, because the node may have just exited.
             let _ = ask_to_end(&node.child);
         }
     }
@@ -440,7 +448,7 @@ fn stop(nodes: &mut [Process], asked: &AtomicUsize) {
     print_to_stderr("All nodes have stopped.");
 }
 
-/// Sends a node the signal to stop.
+/// Sends `SIGTERM` to a node.
 fn ask_to_end(child: &Child) -> std::io::Result<()> {
     let pid = rustix::process::Pid::from_child(child);
     Ok(rustix::process::kill_process(pid, rustix::process::Signal::TERM)?)

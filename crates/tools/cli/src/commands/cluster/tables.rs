@@ -130,7 +130,7 @@ fn summary(status: &ClusterStatus) -> String {
     text
 }
 
-/// What the operator does next in an upgrade.
+/// Describes the operator's next step in an ongoing upgrade.
 fn next_step(upgrade: &Upgrade) -> String {
     let finalize = "run `aryavarth cluster finalize`";
     match (upgrade.obstacle(), upgrade.due_in_seconds.map(Duration::from_secs)) {
@@ -182,7 +182,7 @@ fn nodes(status: &ClusterStatus, text: &mut String) {
     table.show(text);
 }
 
-/// The nodes of a replicated server.
+/// Appends a table of a replicated server's nodes and their roles to `text`.
 fn roles(status: &ClusterStatus, text: &mut String) {
     let mut table = Table::new(&[
         "NODE", "ROLE", "STATE", "CLIENTS", "NODES", "ZONE", "BEHIND", "KEYS", "DISK", "VERSION",
@@ -209,7 +209,8 @@ fn roles(status: &ClusterStatus, text: &mut String) {
     table.show(text);
 }
 
-/// The delay of a copy that is too far behind, or else the number of entries that it lacks.
+/// Formats a replica's lag: in seconds if it has fallen too far behind, and otherwise as a number
+/// of log entries.
 fn behind(shard: &ShardStatus, node: u64) -> Option<String> {
     let mut late = shard.copies.missing.iter().filter(|copy| copy.reason == Missing::Behind);
     let delay = late.find(|copy| copy.node == node).and_then(|copy| copy.seconds);

@@ -1,31 +1,33 @@
-//! Counts what an export cannot keep.
+//! Tracks the data that an export cannot preserve.
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 
-/// What to do if the file would lack something.
+/// What to do if an export would lose data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnLoss {
-    /// Fail, and write no file.
+    /// Abort the export without writing a file.
     Fail,
     Warn,
 }
 
 #[derive(Debug, Default)]
 pub struct Losses {
-    /// Keyspaces that no server shows as a database.
+    /// Number of omitted keyspaces that do not correspond to a server database.
     pub keyspaces: u64,
-    /// Keyspaces for which the library has recorded the types of keys and values.
+    /// Number of keyspaces whose key and value types, as recorded by the embedded library, are
+    /// lost.
     pub typed_keyspaces: u64,
     pub unknown_types: u64,
-    /// Streams with idempotent producers, in an RDB file for an older release.
+    /// Number of streams that lose their idempotent producers because the RDB version is too old.
     pub producers: u64,
-    /// Why the functions or the indexes cannot be read.
+    /// The reason why the functions or indexes could not be read, if reading them failed.
     pub unread_catalog: Option<String>,
-    /// In `rdb-7.0`, or if the first ones were set during the export of a server.
+    /// Number of hash field expiry times that are lost. This happens with `rdb-7.0`, or if a
+    /// server's first field expiries were set during the export.
     pub field_deadlines: u64,
-    // What only `tsv` and `lines` lose.
+    // The remaining counters apply only to the `tsv` and `lines` formats.
     pub other_databases: u64,
     pub collections: u64,
     pub libraries: u64,
@@ -35,7 +37,8 @@ pub struct Losses {
 }
 
 impl Losses {
-    /// Fails with [`Exit::Input`], or prints a warning, if something is lost.
+    /// Reports any lost data, either as a warning or by failing with [`Exit::Input`], depending on
+    /// `on_loss`.
     pub fn judge(&self, on_loss: OnLoss, style: Style) -> Result<()> {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [

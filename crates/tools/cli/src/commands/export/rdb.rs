@@ -1,4 +1,4 @@
-//! `export FILE.rdb`: all databases as an RDB file, which Redis or Valkey load at their start.
+//! `export FILE.rdb`: writes all databases to an RDB file that Redis or Valkey can load at startup.
 
 use std::io::{self, Write};
 
@@ -21,8 +21,8 @@ use crate::store::{Directory, Flow, dump_failure};
 
 type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 
-/// Writes everything to `target`, and returns the number of keys. The file has the oldest format that keeps
-/// all data, up to `newest`.
+/// Writes an RDB file to `target` and returns the number of keys. Uses the oldest RDB version that
+/// can represent all the data, but none later than `newest`.
 pub fn write(
     source: &mut Source,
     entries: &[Entry],
@@ -38,7 +38,8 @@ pub fn write(
         Source::Directory(directory, _) => {
             Some(Header::new(directory.store.id(), directory.store.last_version()).setting())
         }
-        // Its keys are not read at one position.
+        // No log position is recorded for a server, because its keys are not read from a single
+        // snapshot.
         Source::Server(_) => None,
     };
     settings.extend(mark.as_ref().map(|(name, value)| (*name, value.as_str())));
@@ -56,22 +57,24 @@ pub fn write(
     Ok(written)
 }
 
-/// What a key has that Redis 7.0 lacks.
+/// The features used by a key that Redis 7.0 does not support.
 struct Features {
-    /// Of fields of a hash.
+    /// Whether the key is a hash with per-field expiry times.
     has_deadlines: bool,
-    /// Of a stream.
+    /// Whether the key is a stream with idempotent producers.
     has_producers: bool,
 }
 
-/// Reads all keys, as the header of the file depends on the answer.
+/// Determines the oldest RDB version that can hold the data. This takes a separate pass over the
+/// keys, because the version is written in the file header.
 fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
     let lost = &mut Losses::default();
     let mut format = Format::Redis7;
     if newest == format {
         return Ok(format);
     }
-    // Returns whether further keys could change the format.
+    // The closure raises `format` as needed for one key, and returns whether later keys could raise
+    // it further.
     let mut note = |Features { has_deadlines, has_producers }| {
         format = match newest {
             Format::Redis8_6 if has_producers => newest,
@@ -84,7 +87,7 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
     if let Source::Directory(directory, _) = source {
         let reader = Reader::new(&directory.store)?.salvaging();
         for (_, keyspace) in databases(directory, lost)? {
-            // The export itself reports what cannot be read.
+            // Ignore unreadable records here, because the main export pass reports them.
             for entry in keyspace.export()?.flatten() {
                 let has_deadlines = reader.field_deadlines(&entry).is_ok_and(|count| count > 0);
                 let has_producers = reader.has_producers(&entry).unwrap_or(false);
@@ -118,7 +121,8 @@ fn write_directory(
     let mut counter = Counter::new();
     let mut written = 0;
     for (database, keyspace) in databases(directory, lost)? {
-        // The reader of the file may have fewer databases.
+        // Omit empty databases, because the server that loads the file may be configured with
+        // fewer.
         if !keyspace.is_empty() {
             writer.database(database, keyspace.len()).map_err(failure)?;
         }
@@ -174,10 +178,11 @@ fn write_records(
     Ok(written)
 }
 
-/// Passes the bytes of the file to the target.
+/// Adapts the export target to `io::Write` for the RDB writer.
 struct Sink<'t, 'a>(&'t mut Target<'a>);
 
-/// A failure of the target, on its way through the writer.
+/// Wraps a failure of the export target so that it can pass through the RDB writer as an
+/// `io::Error`.
 #[derive(Debug)]
 struct Unwritten(Failure);
 

@@ -1,4 +1,4 @@
-//! The databases and functions of a directory or a server.
+//! Reads the databases and functions to be exported, from either a directory or a server.
 
 use aryavarth::{Error, Keyspace, KvStore, ValueTag};
 use aryavarth_topology::Database;
@@ -24,12 +24,12 @@ use crate::store::{
 const PROGRESS_STEP: u64 = 1024;
 
 pub enum Source {
-    /// A store in a directory, and the corruption that was skipped to open it.
+    /// A local store, together with the corruption errors that were skipped in order to open it.
     Directory(Box<Directory>, Vec<Error>),
     Server(Box<RemoteStore>),
 }
 
-/// Shows how many of about `total` records were read.
+/// Counts exported records and shows progress against an estimated `total`.
 pub struct Counter {
     progress: Progress,
     read: u64,
@@ -62,8 +62,8 @@ impl Source {
         }
     }
 
-    /// A warning for records of a store that could only be opened with `salvage`: an older record
-    /// of a key counts if the newest is corrupt.
+    /// Returns a warning to append if the store could only be opened with `salvage`, because a key
+    /// whose newest record is corrupt then falls back to an older one.
     pub fn caveat(&self) -> &'static str {
         match self {
             Source::Directory(_, corruption) if !corruption.is_empty() => {
@@ -73,7 +73,7 @@ impl Source {
         }
     }
 
-    /// Whether the user has chosen one keyspace or database.
+    /// Returns whether the export is restricted to a single keyspace or database.
     pub fn is_part(&self) -> bool {
         match self {
             Source::Directory(directory, _) => directory.is_named,
@@ -81,8 +81,8 @@ impl Source {
         }
     }
 
-    /// The entries of the catalog that are exported. Indexes belong to database 0, and libraries to
-    /// no database.
+    /// Returns the function libraries and index definitions to export. Indexes are exported with
+    /// database 0, while libraries belong to no database and are only part of a full export.
     pub fn catalog(
         &mut self,
         context: &Context,
@@ -109,7 +109,7 @@ impl Source {
         Ok(entries)
     }
 
-    /// Calls `each` with the database and the record of each key, a database after the other.
+    /// Calls `each` with the database number and record of every key, one database at a time.
     pub fn records(
         &mut self,
         corruption: &mut Corruption,
@@ -150,7 +150,8 @@ impl Source {
     }
 }
 
-/// Checks that `import` would accept the value of a record. It copies those of unknown types as they are.
+/// Checks that `import` would accept the record's value. Values of unknown types pass, because
+/// `import` copies them verbatim.
 fn check(record: &Record) -> std::result::Result<(), Defect> {
     if record.tag == ValueTag::PLAIN || ValueType::of(record.tag, &record.value).is_none() {
         return Ok(());
@@ -171,7 +172,8 @@ fn catalog_of_server(server: &mut RemoteStore, lost: &mut Losses) -> Result<Vec<
     Ok(entries)
 }
 
-/// A cluster has its catalog in the topology. `None` if the node has no copy of that.
+/// Reads the catalog from a cluster node's saved topology, which is where clusters keep it. Returns
+/// `None` if the node has no copy of the topology.
 fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
     match saved_topology(store)?.settings().get(FUNCTIONS_SETTING) {
         Some(text) => from_base64(text.clone()).ok().map(Some),
@@ -205,14 +207,15 @@ fn records_of_server(
             Ok::<Flow, Failure>(flow)
         })?;
         if flow == Flow::Stop {
-            // Replies for the rest of the page are still on their way.
+            // Reconnect, because replies for the rest of the page are still in flight.
             return server.reconnect();
         }
     }
     Ok(())
 }
 
-/// The databases that a server would have in this directory, or the keyspace that the user has named.
+/// Returns the keyspaces that a server would expose as databases, with their numbers, or just the
+/// keyspace that the user named.
 pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
     let found = match directory.is_named {
         true => vec![(0, directory.keyspace.clone())],
@@ -239,8 +242,8 @@ fn all_databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, K
 fn open(context: &Context, on_corruption: OnCorruption) -> Result<(KvStore, Vec<Error>)> {
     match context.read_directory(context.directory()?) {
         Ok(store) => Ok((store, Vec::new())),
-        // An invalid line of a KVS1 log is text that the user can correct: there is no store to
-        // salvage yet.
+        // A malformed line in a KVS1 log does not trigger salvage: it is text that the user can
+        // fix, and no store exists yet.
         Err(error)
             if on_corruption == OnCorruption::LeaveOut
                 && (matches!(error, Error::Corrupt { .. }) || error.is_unreadable()) =>
@@ -256,7 +259,7 @@ fn open(context: &Context, on_corruption: OnCorruption) -> Result<(KvStore, Vec<
     }
 }
 
-/// The database for which a server has a keyspace with this name.
+/// Returns the database that a server stores in the keyspace with this name, if any.
 fn database(keyspace: &str) -> Option<Database> {
     let number = keyspace.strip_prefix("db").and_then(|number| number.parse().ok());
     let database = Database(number.unwrap_or(0));

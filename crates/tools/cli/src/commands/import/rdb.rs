@@ -1,7 +1,7 @@
-//! `import dump.rdb`: loads the keys of an RDB file of Redis or Valkey with their expiry.
+//! `import dump.rdb`: loads the keys and expiry times from a Redis or Valkey RDB file.
 //!
-//! Only one value at a time is in memory. Each database is copied into the one with the same number,
-//! unless the user chooses one.
+//! The file is streamed, so only one value is decoded at a time. Each database is imported under
+//! the same number unless the user selects a single one.
 
 use std::io::BufRead;
 use std::path::Path;
@@ -34,7 +34,7 @@ use crate::spelling::named;
 /// Number of items between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
 
-/// Runs the command on the file `name`. Fails with [`Exit::Input`] if the file is corrupt or
+/// Imports the RDB file called `name`. Fails with [`Exit::Input`] if the file is corrupt or
 /// truncated, in which case the keys before that offset are stored. Without `--skip-unreadable`, it
 /// also fails if a value is invalid or a key cannot be stored.
 pub fn run(
@@ -48,7 +48,8 @@ pub fn run(
     let length = source.length;
     let fail = |error| failure(name, error, context);
     let mut rdb = RdbReader::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
-    // Before the store is opened, so that an invalid file creates no store.
+    // Read the first item before opening the store, so that an invalid file does not create an
+    // empty store.
     let first = rdb.read().map_err(fail)?;
     let acknowledge = Acknowledge::of(arguments);
     let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
@@ -93,21 +94,23 @@ fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
     }
 }
 
-/// Whether the user has named a database of the server other than the first.
+/// Returns whether the server address selects a database other than 0.
 fn has_target(context: &Context) -> bool {
     match context.location() {
         Location::Server(endpoint) => endpoint.address.database.is_some_and(|number| number != 0),
-        // A named keyspace refuses to be changed.
+        // No check is needed for a directory, because switching databases already fails if
+        // `--keyspace` was given.
         Location::Directory(_) => false,
     }
 }
 
 /// Maps the databases of a file to those of the target.
 pub struct Databases {
-    /// With `--db`: the only database that is loaded, into the target that the user has chosen.
+    /// The single source database selected with `--db`. It is loaded into whichever target database
+    /// the user chose.
     only: Option<u64>,
     has_target: bool,
-    /// The database of the target.
+    /// The target database currently being written.
     current: u64,
 }
 
@@ -116,7 +119,7 @@ impl Databases {
         Databases { only: arguments.db, has_target: has_target(context), current: 0 }
     }
 
-    /// Begins a database of the file. Returns whether its keys are wanted.
+    /// Switches to the file's database `number`, and returns whether its keys should be imported.
     pub fn select(&mut self, number: u64, filler: &mut Filler<'_>) -> Result<bool> {
         if let Some(only) = self.only {
             return Ok(number == only);
@@ -178,7 +181,8 @@ impl Loader<'_, '_> {
         Ok(())
     }
 
-    /// An index of Redis may have options that are missing here. The keys are copied without it.
+    /// Imports a search index definition. If it uses Redis options that are unsupported here, the
+    /// index is skipped with a warning and its keys are still imported.
     fn store_index(&mut self, index: IndexEntry) -> Result<()> {
         let checked = Definition::of_entry(&index);
         let index = &catalog::Entry::Index(index);
@@ -206,7 +210,7 @@ impl Loader<'_, '_> {
             Value::Malformed | Value::Substring { .. } | Value::Commands(_) => {
                 Err(Defect::Malformed)
             }
-            // Old releases of Redis have saved empty collections, which Redis skips as well.
+            // Old Redis releases sometimes saved empty collections. Skip them, as Redis does.
             Value::Invalid(Defect::Empty) => return Ok(()),
             Value::Invalid(defect) => Err(defect),
             Value::TooLong => {

@@ -1,4 +1,4 @@
-//! Finds what the new server cannot take over, before anything is changed.
+//! Preflight checks that find data the target cannot accept, before anything is changed.
 
 use aryavarth_resp::{ErrorReason, Value, cmd};
 use aryavarth_topology::Mode;
@@ -15,12 +15,12 @@ use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Link, Pages, Selection, search_indexes, unexpected};
 
-/// Number of bytes of a key that an error shows.
+/// Keys in error messages are truncated to this many bytes.
 const SHOWN: usize = 60;
 /// The reply to `TYPE` for a missing key.
 const NO_TYPE: &str = "none";
 
-/// Returns the number of keys that can be taken over.
+/// Runs the preflight checks, and returns the number of keys that can be migrated.
 pub(super) fn run(
     source: &mut Source,
     target: &mut Target,
@@ -74,7 +74,8 @@ pub(super) fn run(
     Ok(total.saturating_sub(refused))
 }
 
-/// Fails if data of the target would be lost.
+/// Fails if the target is the source itself, or if it holds data that would be erased without the
+/// user's consent.
 fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
     let nodes = target.at_each_node(|link| link.info("default"))?;
     let name = target.link.name().to_owned();
@@ -96,12 +97,13 @@ fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Re
     Ok(())
 }
 
-/// Only warns, because most data is smaller here than in the memory of Redis.
+/// Warns if the source's data exceeds the target's free disk space or `maxmemory`. This is not an
+/// error, because most data is smaller here than in Redis's memory.
 fn warn_of_size(source: &Source, target: &Target, style: Style) {
     let size: u64 =
         source.masters.iter().filter_map(|it| it.info.number("used_memory_dataset")).sum();
     if target.mode == Some(Mode::Sharded) {
-        // One node does not show the room of all.
+        // Skip the check, because one node's capacity says little about a sharded cluster's total.
         return;
     }
     for (field, what) in [("aryavarth_disk_free_bytes", "free disk"), ("maxmemory", "maxmemory")] {
@@ -115,9 +117,9 @@ fn warn_of_size(source: &Source, target: &Target, style: Style) {
     }
 }
 
-/// Looks at the name and the type of each key.
+/// Scans the source for keys that are too long or of an unsupported type.
 struct KeySearch {
-    /// In bytes.
+    /// The target's maximum key length, in bytes.
     longest_key: u64,
     progress: Progress,
     seen: u64,
@@ -129,7 +131,7 @@ struct KeySearch {
 impl KeySearch {
     fn check_database(&mut self, link: &mut Link, database: u64) -> Result<()> {
         let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
-        // Redis 8.8 has arrays without a module.
+        // Redis 8.8 has a built-in array type, so unsupported types can exist even without modules.
         let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
         let lacks_arrays = match arrays {
             Value::Error(error) => {

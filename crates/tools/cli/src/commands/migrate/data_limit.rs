@@ -1,5 +1,6 @@
-//! Checks that the data fits into the `maxmemory` of the new server. That server ignores the limit
-//! while it follows, and would evict keys or refuse writes right after the move.
+//! Checks that the migrated data fits within the target's `maxmemory`. The target ignores the limit
+//! while it is a replica, and would otherwise start evicting keys or rejecting writes right after
+//! the cutover.
 
 use indicatif::HumanBytes;
 
@@ -9,7 +10,7 @@ use crate::arguments::Migrate;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Fails if a node has more data than its limit, unless the user accepts that.
+/// Fails if any node's data exceeds its `maxmemory`, unless `--allow-over-maxmemory` was given.
 pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
     if arguments.allow_over_maxmemory {
         return Ok(());

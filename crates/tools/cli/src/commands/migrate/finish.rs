@@ -1,8 +1,13 @@
-//! `aryavarth migrate finish`: the new server becomes independent, and has every acknowledged write.
+//! `aryavarth migrate finish`: cuts over to the new server without losing any acknowledged write.
+//!
+//! The old server is made to reject writes by setting `min-replicas-to-write` impossibly high. Once
+//! the new server has applied the rest of the replication stream, it stops replicating and becomes
+//! writable.
 //!
 //! # Invariants
-//! - The old server refuses writes before the new one accepts any.
-//! - If the new server does not catch up, or the user interrupts, the old one accepts writes again.
+//! - The old server rejects writes before the new one accepts any.
+//! - If the new server fails to catch up, or the user interrupts the command, the old server is
+//!   made writable again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,37 +28,40 @@ use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
 use crate::remote::{Effect, Link, ServerKind};
 
-/// Longest time for which neither server accepts writes.
+/// Limit on the wait for the final writes, during which neither server is writable.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Time without a write that confirms `--writers-stopped`.
+/// How long the source must go without writes to confirm `--writers-stopped`.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// Redis refuses writes while it has fewer replicas than this setting.
+/// The setting that makes Redis reject writes while it has too few replicas.
 const REQUIRED_REPLICAS: &str = "min-replicas-to-write";
-/// If this setting is 0, the other one has no effect.
+/// The companion setting of `min-replicas-to-write`, which has no effect if this one is 0.
 const MAX_LAG: &str = "min-replicas-max-lag";
 
-/// The two settings with which a server refuses writes.
+/// The values of `min-replicas-to-write` and `min-replicas-max-lag`, which together can make a
+/// server reject writes.
 #[derive(Clone, Copy)]
 struct Requirement {
     replicas: u64,
-    /// In seconds.
+    /// Maximum lag, in seconds, at which a replica still counts toward the requirement.
     max_lag: u64,
 }
 
 impl Requirement {
-    /// More replicas than any Redis has.
+    /// Requires more replicas than any real Redis has, which blocks all writes.
     const IMPOSSIBLE: Requirement = Requirement { replicas: 9999, max_lag: 10 };
 
-    /// `None` if the server does not show its settings.
+    /// Reads the server's current requirement. Returns `None` if the server does not expose its
+    /// settings.
     fn of(link: &mut Link) -> Result<Option<Requirement>> {
         let settings = setting(link, REQUIRED_REPLICAS)?.zip(setting(link, MAX_LAG)?);
         Ok(settings.map(|(replicas, max_lag)| Requirement { replicas, max_lag }))
     }
 
     fn apply(self, link: &mut Link) -> Result<()> {
-        // Before version 7, Redis takes one setting at a time.
+        // Send one `CONFIG SET` per setting, because Redis before version 7 does not accept several
+        // at once.
         for (name, value) in [(REQUIRED_REPLICAS, self.replicas), (MAX_LAG, self.max_lag)] {
             let set = cmd("CONFIG").arg("SET").arg(name).number(value);
             if let Value::Error(_) = link.try_ask(&set, Effect::Writes)? {
@@ -73,7 +81,7 @@ pub(super) fn run(
 ) -> Result<()> {
     let mut source = connect_source(arguments, &mut target, context, output)?;
     check_writable(&mut target)?;
-    // They may have been created since the checks.
+    // Compare the ACL users again, because some may have been created since the preflight checks.
     if let Some(users) = super::losses::users(&mut source, &mut target, output.style())? {
         warn(output.style(), Exit::Input, &format!("the new server lacks {users}"));
     }
@@ -94,12 +102,14 @@ pub(super) fn run(
     }
     target.await_independence()?;
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
-    // `--allow-loss` holds for one move. The move is complete even if a node does not answer.
+    // Reset `skip-unreadable`, because `--allow-loss` applies to one migration only. A failure is
+    // just a warning, since the migration is already complete.
     if target.configure(&super::skip_unreadable("no")).is_err() {
         warn(output.style(), Exit::OutcomeUnknown, "skip-unreadable may still be set on a node");
     }
     if target.mode == Some(Mode::Replicated) {
-        // Otherwise the nodes would keep the login of the old server, also across restarts.
+        // Remove the old server's credentials, which the nodes would otherwise keep even across
+        // restarts.
         let forget = cmd("CONFIG").arg("CLUSTER-UNSET").arg("masteruser").arg("masterauth");
         if target.link.ask(&forget, Effect::Writes).is_err() {
             warn(output.style(), Exit::OutcomeUnknown, "masterauth may still be set");
@@ -144,7 +154,8 @@ fn connect_source(
     Source::connect(&url, name.map(|(name, _)| name), context, output)
 }
 
-/// Fails if the target would refuse writes after the move, as after an earlier way back.
+/// Fails if `min-replicas-to-write` would make the target reject writes after the cutover, as can
+/// happen after an earlier migration in the opposite direction.
 fn check_writable(target: &mut Target) -> Result<()> {
     let replicas = target.replication()?.and_then(|it| it.number("connected_slaves")).unwrap_or(0);
     match Requirement::of(&mut target.link)? {
@@ -157,7 +168,7 @@ fn check_writable(target: &mut Target) -> Result<()> {
     }
 }
 
-/// Fails if a client writes to the source. Keys that expire do not count.
+/// Fails if clients are still writing to the source. Key expirations do not count as writes.
 fn check_quiet(source: &mut Source) -> Result<()> {
     let of_master = |master: &mut Master| {
         Ok(master.link.info("persistence")?.number("rdb_changes_since_last_save"))
@@ -172,14 +183,14 @@ fn check_quiet(source: &mut Source) -> Result<()> {
     Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "CLIENT LIST shows its clients"))
 }
 
-/// Unlike `NO ONE`, this is refused if a new snapshot has just begun, or if the next start of the
-/// target would load one.
+/// Stops replication with `REPLICAOF KEEP DATA`. Unlike `NO ONE`, this is rejected if the target
+/// has just started loading a new snapshot or would load one at its next startup.
 fn end_following(target: &mut Target) -> Result<()> {
     target.link.ask(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), Effect::Writes).map(drop)
 }
 
-/// Makes the source refuse writes, waits for the last ones, and makes the target independent. The
-/// source accepts writes again if the target certainly does not.
+/// Blocks writes on the source, waits for the last ones to replicate, and promotes the target. On
+/// failure, the source is unblocked only if the target is known not to accept writes.
 fn switch(
     source: &mut Source,
     target: &mut Target,
@@ -189,7 +200,8 @@ fn switch(
     let mut before = Vec::new();
     for Master { link, .. } in &mut source.masters {
         let required = Requirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
-        // Otherwise an earlier run was killed.
+        // If the impossible value is already set, it was left by an earlier run that was killed and
+        // must not be restored.
         let is_own = required.replicas != Requirement::IMPOSSIBLE.replicas;
         before.push(if is_own { required } else { Requirement { replicas: 0, ..required } });
     }
@@ -201,11 +213,12 @@ fn switch(
     let stopped =
         source.masters.iter_mut().try_for_each(|it| Requirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
-    // The last writes may have taken the data over the limit.
+    // Check `maxmemory` again, because the final writes may have pushed the data over the limit.
     let mut outcome = outcome.and_then(|()| data_limit::check(target, migrate));
     if outcome.is_ok() {
         let Err(failure) = end_following(target) else { return Ok(()) };
-        // A cluster may have noted an order for which it reports an error.
+        // A cluster may have committed the promotion despite reporting an error, so only a
+        // standalone server's rejection is conclusive.
         let is_refused = target.mode.is_none() && !failure.is(Exit::OutcomeUnknown);
         if !is_refused || !matches!(target.replication(), Ok(Some(_))) {
             return Err(
@@ -215,7 +228,7 @@ fn switch(
         outcome = Err(failure);
     }
     for (Master { link, .. }, before) in source.masters.iter().zip(before) {
-        // The first connection may be broken, or have a reply on its way.
+        // Use a new connection, because the original may be broken or have a reply in flight.
         if link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
             let text = format!("{} may refuse writes: check its {REQUIRED_REPLICAS}", link.name());
             warn(output.style(), Exit::OutcomeUnknown, &text);
@@ -237,7 +250,8 @@ fn await_last_writes(
 ) -> Result<()> {
     let clock = OsDisk::new();
     let deadline = clock.monotonic() + LONGEST_PAUSE;
-    // If the source is an Aryavarth, its last writes reach the stream only after their commit.
+    // Send `WAIT` first, because an Aryavarth source adds writes to its replication stream only
+    // after they commit.
     let wait = cmd("WAIT").number(1).number(LONGEST_PAUSE.as_millis() as u64);
     for master in &mut source.masters {
         master.link.try_ask(&wait, Effect::Reads)?;

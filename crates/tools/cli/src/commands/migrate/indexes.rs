@@ -1,4 +1,5 @@
-//! Checks the search indexes before and after a move. The new server itself takes them over.
+//! Verifies search indexes before and after a migration. The target server copies the indexes
+//! itself.
 
 use aryavarth_client::SearchIndex;
 use aryavarth_resp::{Command, ErrorReason, Value, cmd};
@@ -11,7 +12,7 @@ use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::remote::{Effect, Link, ServerKind, search_indexes};
 
-/// Describes the indexes that the target cannot create. `None` if there are none.
+/// Describes the indexes that the target cannot create, or returns `None` if it supports them all.
 pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option<String>> {
     // All masters of a cluster have the same indexes.
     let master = &mut source.masters[0];
@@ -40,8 +41,8 @@ pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option
     Ok(describe(&problems))
 }
 
-/// Waits until the target has built the indexes of the source. Fails if one is missing or differs, unless
-/// the move accepts losses. Returns their number.
+/// Waits until the target has built all of the source's indexes, and returns their number. Fails if
+/// one is missing or differs, unless the migration allows data loss.
 pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> Result<usize> {
     let mut old_server = source.masters[0].link.again()?;
     let mut new_server = target.link.again()?;
@@ -70,9 +71,9 @@ pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> 
     Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
 }
 
-/// An index once it has all keys, or the error of the server.
+/// Waits until an index is fully built, and returns its description or the server's error.
 fn built(link: &mut Link, name: &[u8]) -> Result<std::result::Result<SearchIndex, String>> {
-    // A server waits for the index before it answers.
+    // Disable the timeout, because the server waits for the index before replying.
     link.set_timeout(None);
     loop {
         match link.try_ask(&cmd("FT.INFO").arg(name), Effect::Reads)? {
@@ -84,7 +85,8 @@ fn built(link: &mut Link, name: &[u8]) -> Result<std::result::Result<SearchIndex
     }
 }
 
-/// `1 search index ("places": GEOSHAPE is not supported)`
+/// Summarizes index problems in the form `1 search index ("places": GEOSHAPE is not supported)`.
+/// Returns `None` if there are none.
 fn describe(problems: &[(Vec<u8>, String)]) -> Option<String> {
     let examples = problems.iter().take(EXAMPLES).map(|(name, why)| {
         format!("\"{}\": {}", name.escape_ascii(), why.trim_start_matches("ERR "))

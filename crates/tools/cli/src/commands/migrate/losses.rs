@@ -1,4 +1,4 @@
-//! Finds what the old server has besides keys, functions and indexes. Replication does not copy it.
+//! Detects state on the source that replication does not copy, such as ACL users and settings.
 
 use aryavarth_resp::{Command, Value, cmd};
 
@@ -8,13 +8,14 @@ use crate::failure::{Result, warn};
 use crate::output::{Style, counted};
 use crate::remote::{Effect, Link};
 
-/// Number of names that a message lists.
+/// Maximum number of example names listed in one message.
 pub(super) const EXAMPLES: usize = 5;
-/// Settings on which applications rely.
+/// Settings that applications depend on, and that are therefore compared between source and target.
 const SETTINGS: [&str; 4] =
     ["maxmemory", "maxmemory-policy", "notify-keyspace-events", "search-default-dialect"];
 
-/// Describes the users of the source that the target lacks. `None` if there are none.
+/// Describes the source's ACL users that are missing on the target, or returns `None` if there are
+/// none.
 pub(super) fn users(
     source: &mut Source,
     target: &mut Target,
@@ -36,7 +37,8 @@ pub(super) fn users(
     Ok(describe(missing, |count| counted(count, "ACL user")))
 }
 
-/// Warns of settings that differ, and of a password that only the source demands.
+/// Warns if important settings differ, or if the source requires a password and the target does
+/// not.
 pub(super) fn warn_of_settings(
     source: &mut Source,
     target: &mut Target,
@@ -59,7 +61,8 @@ pub(super) fn warn_of_settings(
     Ok(())
 }
 
-/// Whether clients need no login. `None` if the server does not show its users.
+/// Returns whether the server accepts unauthenticated clients, or `None` if it does not expose its
+/// users.
 fn is_open(link: &mut Link) -> Result<Option<bool>> {
     let users = names(link, &cmd("ACL").arg("LIST"))?.unwrap_or_default();
     let rules = users.iter().find_map(|line| line.strip_prefix("user default "));
@@ -67,7 +70,7 @@ fn is_open(link: &mut Link) -> Result<Option<bool>> {
         .map(|rules| ["on", "nopass"].iter().all(|flag| rules.split(' ').any(|it| it == *flag))))
 }
 
-/// The texts in a reply. `None` if the server refuses the command.
+/// Runs a command that returns a list of strings. Returns `None` if the server rejects it.
 fn names(link: &mut Link, command: &Command) -> Result<Option<Vec<String>>> {
     let Value::Array(names) = link.try_ask(command, Effect::Reads)? else { return Ok(None) };
     let text = |name: Value| match name {
@@ -78,7 +81,8 @@ fn names(link: &mut Link, command: &Command) -> Result<Option<Vec<String>>> {
     Ok(Some(names.into_iter().filter_map(text).collect()))
 }
 
-/// `2 ACL users (ann, bob)`
+/// Summarizes a list of names in the form `2 ACL users (ann, bob)`. Returns `None` if the list is
+/// empty.
 fn describe(mut names: Vec<String>, count: impl Fn(u64) -> String) -> Option<String> {
     names.sort();
     names.dedup();

@@ -1,11 +1,16 @@
-//! `aryavarth migrate`: a server takes over from a running Redis.
+//! `aryavarth migrate`: moves a running Redis to an Aryavarth server using replication.
+//!
+//! A migration has two steps. The first checks compatibility and makes the new server (the target)
+//! a replica of the old one (the source), while clients keep using the source. The second blocks
+//! writes on the source, waits for the target to catch up, and promotes it.
 //!
 //! ```text
 //!  migrate URL      checks ─▶ REPLICAOF ─▶ snapshot ─▶ caught up      clients use the old server
 //!  migrate finish   the old server refuses writes ─▶ caught up ─▶ REPLICAOF NO ONE
 //! ```
 //!
-//! The new server does the copying, so both commands can be interrupted and repeated.
+//! The target does the copying and this command only supervises it, so both steps can safely be
+//! interrupted and repeated.
 
 mod checks;
 mod data_limit;
@@ -31,9 +36,11 @@ use crate::progress::{Progress, Unit};
 use crate::remote::Effect;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for which the new server must report an error. It tries again each second.
+/// How long the target must keep reporting an error before the migration fails. The target retries
+/// every second.
 const FAILED_AFTER: Duration = Duration::from_secs(3);
-/// The same for an election at the target, after which it loads the snapshot again by itself.
+/// How long to tolerate errors caused by a leader election on the target, which reloads the
+/// snapshot automatically afterwards.
 const ELECTED_WITHIN: Duration = Duration::from_secs(60);
 
 pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Result<()> {
@@ -75,7 +82,7 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     output.result(&json!({"step": "following", "lag_bytes": lag}), &text)
 }
 
-/// Sets whether the target goes on without the data that it cannot keep.
+/// Builds the `CONFIG SET` command that controls whether the target skips data it cannot store.
 fn skip_unreadable(value: &str) -> Command {
     cmd("CONFIG").arg("SET").arg("skip-unreadable").arg(value)
 }
@@ -90,19 +97,19 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
         .arg(login.and_then(|login| login.user.as_deref()).unwrap_or_default())
         .arg("masterauth")
         .arg(login.map_or(&[][..], |login| &login.password))
-        // The Sentinels of the old server must not promote the new one.
+        // Priority 0 prevents the source's Sentinels from promoting the target.
         .arg("replica-priority")
         .arg("0")
         .arg("tls-replication")
         .arg(if endpoint.tls.is_some() { "yes" } else { "no" });
-    // Any node may become the one that follows.
+    // Configure every node, because any of them may end up replicating from the source.
     target.configure(&settings)?;
     let address = &source.named;
     let replica_of = cmd("REPLICAOF").arg(&address.host).number(address.port.into());
     target.link.ask(&replica_of, Effect::Writes).map(drop)
 }
 
-/// Returns `INFO replication` of the target when it has loaded the snapshot.
+/// Waits until the target has loaded the source's snapshot, and returns its `INFO replication`.
 fn await_snapshot(target: &mut Target) -> Result<Info> {
     let mut progress = Progress::new("loading", Unit::Bytes);
     let clock = OsDisk::new();
@@ -111,7 +118,7 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
         let now = clock.monotonic();
         let mut failing_for = || now.saturating_sub(*failing_since.get_or_insert(now));
         let Some(info) = target.replication()? else {
-            // The nodes of a cluster learn of `REPLICAOF` one after the other.
+            // Allow a grace period in a cluster, where `REPLICAOF` takes time to reach every node.
             if target.mode.is_none() || failing_for() >= FAILED_AFTER {
                 return Err(target.follows_nothing());
             }
@@ -131,7 +138,8 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
     }
 }
 
-/// Whether to give up on a target that has loaded nothing for this long, and reports this error.
+/// Returns whether to give up on a target that reports `error` and has made no progress for
+/// `failing_for`.
 fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
     let timeout = |error: &str| match ErrorKind::of(error) {
         ErrorKind::TryAgain => ELECTED_WITHIN,
@@ -140,14 +148,16 @@ fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
     error.is_some_and(|error| failing_for >= timeout(error))
 }
 
-/// Returns when the target has all that the source had a moment ago, with the bytes written since.
+/// Waits until the target has applied everything that the source had at the previous poll. Returns
+/// the remaining replication lag in bytes.
 fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
     let mut progress = Progress::new("catching up", Unit::Bytes);
     let mut wanted = source.positions()?;
     let mut most = 0;
     loop {
         std::thread::sleep(POLL_INTERVAL);
-        // After an election, the target loads another snapshot.
+        // Wait for the snapshot on every poll, because a leader election makes the target load a
+        // new one.
         let info = await_snapshot(target)?;
         let missing = target.lag(&info, &wanted)?;
         let newest = source.positions()?;

@@ -1,4 +1,4 @@
-//! The old server and the new one.
+//! Connections to the source and target servers of a migration.
 
 use std::time::Duration;
 
@@ -12,51 +12,54 @@ use crate::failure::{Failure, Result};
 use crate::output::Output;
 use crate::remote::{Effect, Endpoint, Leaders, Link, OnClose, ServerKind};
 
-/// How often and how long to wait for a node of the target to begin to follow.
+/// Maximum number of polls while waiting for a target node to start or stop replicating.
 const ATTEMPTS: usize = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The Redis whose data moves.
+/// The Redis deployment whose data is being migrated.
 pub(super) struct Source {
-    /// The server that the user has named.
+    /// The server that the user specified on the command line.
     pub endpoint: Endpoint,
-    /// What `REPLICAOF` gets. The host of a Sentinel begins with the name of its master.
+    /// The address to pass to `REPLICAOF`. For a Sentinel, the host is prefixed with the master's
+    /// name and `@`.
     pub named: NodeAddress,
-    /// Several in a cluster.
+    /// The source's masters. There is more than one only in a cluster.
     pub masters: Vec<Master>,
 }
 
 pub(super) struct Master {
     pub link: Link,
-    /// As it was at the start.
+    /// The master's `INFO` reply at the time of connecting.
     pub info: Info,
 }
 
-/// The server that takes over.
+/// The Aryavarth server that the data is being migrated to.
 pub(super) struct Target {
-    /// In a cluster, to the node that follows the source, once there is one.
+    /// Connection to the target. In a cluster, it moves to the node that replicates from the source
+    /// once there is one.
     pub link: Link,
-    /// As it was at the start.
+    /// The target's `INFO` reply at the time of connecting.
     pub info: Info,
-    /// The Redis that it followed at the start.
+    /// The Redis that the target was already replicating from when this command started, if any.
     pub followed: Option<NodeAddress>,
-    /// `None` for a single server.
+    /// The target's cluster mode, or `None` for a standalone server.
     pub mode: Option<Mode>,
-    /// The nodes of its cluster.
+    /// Client addresses of all nodes in the target's cluster.
     nodes: Vec<NodeAddress>,
 }
 
-/// A place in the replication stream of a master.
+/// A position in a master's replication stream.
 pub(super) struct Position {
     history: String,
-    /// In bytes.
+    /// Replication offset, in bytes.
     offset: u64,
-    /// The slots of a master in a cluster, with those that are moving.
+    /// In a cluster, the master's slots, including any that are being migrated.
     slots: Option<String>,
 }
 
 impl Source {
-    /// Connects to a Redis, to the master that a Sentinel names, or to all masters of a cluster.
+    /// Connects to a standalone Redis, the master reported by a Sentinel, or all masters of a
+    /// cluster.
     pub fn connect(
         url: &str,
         master_name: Option<&str>,
@@ -95,7 +98,7 @@ impl Source {
         Ok(Source { endpoint, named, masters })
     }
 
-    /// Its name in messages.
+    /// Returns the name of the source for use in messages.
     pub fn name(&self) -> String {
         match &self.masters[..] {
             [only] => only.link.name().to_owned(),
@@ -107,7 +110,7 @@ impl Source {
         self.masters[0].info.mode() == Some("cluster")
     }
 
-    /// The ends of the streams of all masters.
+    /// Returns the current replication position of every master.
     pub fn positions(&mut self) -> Result<Vec<Position>> {
         self.masters.iter_mut().map(Master::position).collect()
     }
@@ -117,7 +120,8 @@ impl Master {
     fn connect(mut link: Link) -> Result<Master> {
         let info = link.info("default")?;
         if info.get("role") != Some("master") {
-            // It may lack writes, and those to its master could not be stopped.
+            // A replica cannot be the source, because it may be stale and writes to its master
+            // could not be blocked.
             let failure = Failure::new(Exit::Refused, format!("{} is a replica", link.name()));
             return Err(failure.hinted(Exit::Refused, "name its master in the URL"));
         }
@@ -137,7 +141,7 @@ impl Master {
     }
 
     fn slots(&mut self) -> Result<String> {
-        /// Number of fields of a node before its slots.
+        /// Number of fields that precede the slots in a line of `CLUSTER NODES`.
         const FIELDS: usize = 8;
         let reply = self.link.ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
         let nodes = if let Value::Bulk(nodes) = &reply { &nodes[..] } else { &[] };
@@ -163,7 +167,8 @@ fn master_of_sentinel<'i>(info: &'i Info, wanted: Option<&str>) -> Result<(&'i s
 
 impl Target {
     pub fn connect(endpoint: &Endpoint) -> Result<Target> {
-        // A replicated server closes the connections of its clients when it elects a leader.
+        // Retry on disconnect, because a replicated server closes client connections when it elects
+        // a leader.
         let mut link = Endpoint { on_close: OnClose::Repeat, ..endpoint.clone() }.connect()?;
         let info = link.info("default")?;
         let status = match ServerKind::from_info(&info) {
@@ -187,12 +192,14 @@ impl Target {
         Ok(target)
     }
 
-    /// `INFO replication` of the node that follows a Redis. `None` if the target follows none.
+    /// Returns `INFO replication` from the node that replicates from Redis, or `None` if the target
+    /// is not replicating.
     pub fn replication(&mut self) -> Result<Option<Info>> {
         for attempt in 0..ATTEMPTS {
             let info = self.link.info("replication")?;
             let Some(node) = info.get("aryavarth_following_node") else {
-                // The other nodes of a replicated server are replicas too, but pass writes on.
+                // Check for a read-only replica, because followers in a replicated server also
+                // report as replicas but forward writes.
                 return Ok((info.number("slave_read_only") == Some(1)).then_some(info));
             };
             if let Some(node) = address_in(node).filter(|node| node.port > 0) {
@@ -205,7 +212,8 @@ impl Target {
         Err(Failure::new(Exit::Unreachable, format!("{}: no leader is known", self.link.name())))
     }
 
-    /// Calls `visit` with a connection that only concerns one node, for each node.
+    /// Calls `visit` for each target node, with a connection whose commands apply to that node
+    /// only.
     pub fn at_each_node<T>(
         &mut self,
         mut visit: impl FnMut(&mut Link) -> Result<T>,
@@ -223,7 +231,8 @@ impl Target {
         self.nodes.iter().map(at_node).collect()
     }
 
-    /// A new connection to each node that answers. In a replicated server, it concerns only that node.
+    /// Opens a new connection to every reachable node. In a replicated server, each connection is
+    /// pinned to its node.
     pub fn reachable_nodes(&self) -> Result<Vec<Link>> {
         if self.mode.is_none() {
             return Ok(vec![self.link.again()?]);
@@ -243,7 +252,7 @@ impl Target {
         self.at_each_node(|link| link.ask(command, Effect::Writes)).map(drop)
     }
 
-    /// Waits until all nodes that answer accept writes.
+    /// Waits until every reachable node has stopped replicating from the source and accepts writes.
     pub fn await_independence(&mut self) -> Result<()> {
         for mut link in self.nodes.iter().filter_map(|node| self.link.beside(node).ok()) {
             for _ in 0..ATTEMPTS {
@@ -260,14 +269,14 @@ impl Target {
         self.followed.as_ref() == Some(&source.named)
     }
 
-    /// The first master that it follows.
+    /// Returns the address of the first master that the target replicates from.
     pub fn first_master(&mut self) -> Result<NodeAddress> {
         let info = self.replication()?.ok_or_else(|| self.follows_nothing())?;
         info.get("aryavarth_master0").and_then(address_in).ok_or_else(|| self.has_no_link(&info))
     }
 
-    /// Number of bytes before these positions that it has not applied yet. `info` is its
-    /// `INFO replication` with a link that is up.
+    /// Returns how many bytes the target must still apply to reach `positions`. `info` must be the
+    /// target's `INFO replication`, taken while its link to the source was up.
     pub fn lag(&self, info: &Info, positions: &[Position]) -> Result<u64> {
         let lag = |position: &Position| {
             let masters = info.fields().filter(|(name, _)| name.starts_with("aryavarth_master"));
@@ -303,7 +312,7 @@ impl Target {
         let text = format!("{} cannot follow the old server: {why}", self.link.name());
         let end = self.link.endpoint().command_line().words("cli REPLICAOF NO ONE");
         let mut advice = format!("it tries again, so remove the cause; or give up with {end}");
-        // Managed services often hide or forbid the command.
+        // Suggest an alternative, because managed Redis services often hide or forbid `PSYNC`.
         if why.to_ascii_lowercase().contains("psync") {
             advice += ", and copy the keys with `aryavarth import --from`, which needs no PSYNC";
         }
@@ -311,18 +320,18 @@ impl Target {
     }
 }
 
-/// The address in `host=…,port=…`.
+/// Parses the address from an `INFO` value of the form `host=…,port=…`.
 fn address_in(value: &str) -> Option<NodeAddress> {
     let port = Info::part(value, "port")?.parse().ok()?;
     Some(NodeAddress { host: Info::part(value, "host")?.to_owned(), port })
 }
 
-/// The value of a setting that is a number; `None` if the server does not show it.
+/// Reads a numeric setting with `CONFIG GET`. Returns `None` if the server does not expose it.
 pub(super) fn setting(link: &mut Link, name: &str) -> Result<Option<u64>> {
     Ok(setting_text(link, name)?.and_then(|value| value.parse().ok()))
 }
 
-/// The value of a setting; `None` if the server does not show it.
+/// Reads a setting with `CONFIG GET`. Returns `None` if the server does not expose it.
 pub(super) fn setting_text(link: &mut Link, name: &str) -> Result<Option<String>> {
     let reply = link.try_ask(&cmd("CONFIG").arg("GET").arg(name), Effect::Reads)?;
     let Value::Array(pair) = reply else { return Ok(None) };

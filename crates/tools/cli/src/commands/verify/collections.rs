@@ -1,4 +1,4 @@
-//! Finds the large collections of a server whose records contradict each other.
+//! Finds large collections in a server's store whose records are inconsistent with each other.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::spelling::named;
 pub(super) const ADVICE: &str =
     "write these keys again, or delete them; a backup that was made later has the same fault";
 
-/// A key whose collection contradicts itself.
+/// A key whose large collection is internally inconsistent.
 pub(super) struct Inconsistent {
     keyspace: String,
     key: Vec<u8>,
@@ -35,11 +35,12 @@ impl Inconsistent {
     }
 }
 
-/// Checks all large collections of a store whose files are intact. Changes no file.
+/// Checks the consistency of all large collections, without modifying the store. Its files must
+/// already be known to be intact.
 pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsistent>> {
     let store = match KvStore::open_with(directory, context.reading().access(StoreAccess::ReadOnly))
     {
-        // KVS1 has no collections.
+        // A store in the legacy KVS1 format has no collections to check.
         Err(aryavarth::Error::NotConverted { .. }) => return Ok(Vec::new()),
         opened => opened?,
     };
@@ -48,7 +49,8 @@ pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsist
     let (elements, others): (Vec<Keyspace>, _) = keyspaces.into_iter().partition(|it| {
         it.number() == ELEMENTS.number && it.name().is_some_and(|name| name == ELEMENTS.name)
     });
-    // In a store that no server has used, tags mean what the application wants.
+    // Without the elements keyspace, no server has used this store. Its value tags are then
+    // application-defined and must not be read as collection types.
     let Some(elements) = elements.first() else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for keyspace in others {

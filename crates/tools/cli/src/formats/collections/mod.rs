@@ -1,4 +1,4 @@
-//! Values of all types as JSON.
+//! Converts values of every type to and from JSON.
 //!
 //! ```text
 //!  list, set    ["a","b"]
@@ -10,8 +10,9 @@
 //!  any string   {"base64":"/w=="} if it is not UTF-8
 //! ```
 //!
-//! A hash with a name that is not UTF-8 is an array, too. Reading the JSON returns the same value, except
-//! for the order of fields and of members of sets, which has no meaning.
+//! A hash is also written as an array if any field name is not valid UTF-8. Parsing the JSON yields
+//! the original value, apart from the order of hash fields and set members, which is not
+//! significant.
 
 mod module;
 mod parts;
@@ -25,7 +26,7 @@ use serde_json::{Map, Value};
 use self::parts::{Score, Text};
 use self::stream::JsonStream;
 
-/// The members of objects are sorted, so that equal values have the same text.
+/// Converts a value to JSON. Object keys are sorted, so that equal values produce identical text.
 pub fn to_json(object: Object) -> Value {
     let mut json = unsorted(object);
     json.sort_all_objects();
@@ -49,7 +50,8 @@ fn unsorted(object: Object) -> Value {
     written.expect("all keys are strings")
 }
 
-/// Reads a value of this type without validating it. The error describes what is wrong with the JSON.
+/// Parses JSON as a value of the given type, without validating the result. Returns an error
+/// message if the JSON has the wrong shape.
 pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
     Ok(match value_type {
         ValueType::String => Object::String(read::<Text>(json)?.0),
@@ -85,7 +87,7 @@ fn hash(fields: Vec<Field>) -> Value {
     Value::Object(fields.collect::<Map<_, _>>())
 }
 
-/// A field as an array, with its deadline if it has one.
+/// Converts a hash field to an array of its name, its value and, if set, its expiry time.
 fn field(Field { name, value, expires_at }: Field) -> Value {
     let pair = [Text(name), Text(value)].map(Value::from);
     Value::Array(pair.into_iter().chain(expires_at.map(Value::from)).collect())
@@ -98,13 +100,13 @@ fn fields(json: Value) -> Result<Vec<Field>, String> {
     }
 }
 
-/// A field of an object.
+/// Parses a hash field from a member of a JSON object.
 fn named_field((name, value): (String, Value)) -> Result<Field, String> {
     let Text(value) = Text::try_from(value)?;
     Ok(Field { name: name.into_bytes(), value, expires_at: None })
 }
 
-/// A field that is an array.
+/// Parses a hash field from an array of its name, its value and an optional expiry time.
 fn listed_field(mut parts: Vec<Value>) -> Result<Field, String> {
     let expires_at = if parts.len() == 3 { parts.pop() } else { None };
     let expires_at = expires_at.map(read::<u64>).transpose()?;

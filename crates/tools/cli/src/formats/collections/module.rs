@@ -1,4 +1,4 @@
-//! A value of any module type as JSON.
+//! The JSON representation shared by all module types.
 
 use aryavarth_types::module::ModuleValue;
 use aryavarth_types::types::ModuleType;
@@ -18,7 +18,8 @@ struct Parts {
 pub fn to_json(value: &ModuleValue) -> Value {
     let mut json = json!({ "state": Text(value.header().state.to_vec()) });
     if !value.body().is_empty() {
-        // Zeros are UTF-8, but each would take six characters.
+        // Always use base64 for the body. Zero bytes are valid UTF-8, but each would take six
+        // characters in JSON.
         json["body"]["base64"] = to_base64(value.body()).into();
     }
     json

@@ -1,4 +1,5 @@
-//! The parts of collections in JSON: strings, scores, ids of entries.
+//! JSON representations of the building blocks of collections: strings, scores and stream entry
+//! ids.
 
 use aryavarth_types::rdb::EntryId;
 use aryavarth_types::score;
@@ -8,10 +9,12 @@ use serde_json::{Value, json};
 
 use crate::spelling::{from_base64, to_base64};
 
-/// Larger whole numbers are written as a `f64`.
+/// Whole-number scores below this magnitude are written as JSON integers, and larger ones as
+/// floats.
 const MAX_WHOLE: f64 = (1_u64 << 53) as f64;
 
-/// Any bytes: a string, or `{"base64":"/w=="}` if they are not UTF-8.
+/// A byte string that is serialized as a JSON string, or as `{"base64":"/w=="}` if it is not valid
+/// UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Value", try_from = "Value")]
 pub struct Text(pub Vec<u8>);
@@ -39,7 +42,7 @@ impl TryFrom<Value> for Text {
     }
 }
 
-/// A score: a number, or the text of an infinite one.
+/// A sorted set score, serialized as a JSON number or as the string `inf` or `-inf`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Value", try_from = "Value")]
 pub struct Score(pub f64);
@@ -70,7 +73,7 @@ impl TryFrom<Value> for Score {
     }
 }
 
-/// The id of an entry of a stream, such as `1800000000000-0`.
+/// A stream entry id, serialized as a string such as `1800000000000-0`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Id(pub EntryId);

@@ -1,4 +1,4 @@
-//! A stream as JSON.
+//! The JSON representation of a stream.
 //!
 //! ```text
 //! {"entries":[["1-1",["temperature","21"]],["1-2",["temperature","22"]]],    as `XRANGE` replies
@@ -8,9 +8,9 @@
 //!                           "pending":[["1-1",1800000000000,1]]}]}]}
 //! ```
 //!
-//! A pending entry has its id, the time of the last delivery, and the number of deliveries.
-//! `entries_read` and `active_at` are null if unknown. Entries that `XNACK` has released have a consumer
-//! with an empty name. Only a stream with idempotent producers has this member:
+//! Each pending entry consists of its id, the time of its last delivery and its delivery count.
+//! `entries_read` and `active_at` are null if unknown. Entries released by `XNACK` are listed under
+//! a consumer with an empty name. A stream with idempotent producers has one additional member:
 //!
 //! ```text
 //! "producers":{"duration":100,"max_size":100,"added":1,"duplicates":0,"messages":[["p","m","1-2"]]}
@@ -41,7 +41,7 @@ struct JsonProducers {
     max_size: u64,
     added: u64,
     duplicates: u64,
-    /// The producer, the name of the message, and the id of its entry.
+    /// The remembered messages, each as its producer, its name and the id of its stream entry.
     messages: Vec<(Text, Text, Id)>,
 }
 
@@ -66,7 +66,7 @@ impl From<JsonProducers> for Producers {
     }
 }
 
-/// Names and values in turn.
+/// The fields of a stream entry, serialized as a flat array of alternating names and values.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(into = "Vec<Text>", try_from = "Vec<Text>")]
 struct Pairs(Vec<(Vec<u8>, Vec<u8>)>);

@@ -1,4 +1,4 @@
-//! Values of all types go to JSON and back.
+//! Tests that values of every type round-trip through JSON.
 
 use aryavarth_types::rdb::{Consumer, EntryId, Group, Pending, Stream, StreamEntry};
 use aryavarth_types::types;
@@ -90,7 +90,8 @@ fn each_type_has_its_form() {
         assert_eq!(json, expected);
         let text = json.to_string();
         let read = from_json(object.value_type(), serde_json::from_str(&text).unwrap()).unwrap();
-        // The fields of an object are sorted, which the packed form is not.
+        // Compare hashes regardless of order, because JSON object keys are sorted and the packed
+        // form is not.
         let same = match (&read, &object) {
             (Object::Hash(read), Object::Hash(fields)) => {
                 read.len() == fields.len() && read.iter().all(|field| fields.contains(field))
