@@ -1,8 +1,8 @@
-//! Parent and child: one process per measurement, messages as JSON lines.
+//! Runs each measurement in a child process that reports to the parent in lines of JSON.
 //!
-//! The parent starts its own binary with `--child TASK`. The child writes one message a line to
-//! its standard output, each behind a mark, so that what a store prints is not taken for one.
-//! The first message that ends the conversation is [`Message::Failed`] or the end of the output.
+//! The parent spawns its own binary with `--child TASK`. The child writes one message per line to
+//! standard output, prefixed with a marker so that anything a store prints is not mistaken for a
+//! message. The exchange ends with [`Message::Failed`] or at the end of the output.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -17,20 +17,21 @@ use crate::workloads::{self, Message, Task};
 const FLAG: &str = "--child";
 const MARK: &str = "@@";
 const POLL: Duration = Duration::from_millis(50);
-/// How long a child is let write on after it said that it may be killed.
+/// How long a child keeps writing after it reports that it is ready to be killed.
 const MID_WRITE: Duration = Duration::from_millis(300);
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// The task given to this process, if it is a child.
+/// Returns the serialized task if this process was started as a child.
 pub fn task_from_args() -> Option<String> {
     let mut args = std::env::args().skip(1);
     if args.next()? == FLAG { args.next() } else { None }
 }
 
-/// Does the task and says what came of it.
+/// Runs the serialized task in the child process and reports the results to the parent.
 pub fn run(task: &str) -> ExitCode {
-    // SAFETY: the call only sets the signal this process gets when its parent ends.
+    // SAFETY: this `prctl` call only sets the signal that the process receives when its parent
+    // exits.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     let done = serde_json::from_str(task)
         .map_err(Into::into)
@@ -47,11 +48,12 @@ pub fn run(task: &str) -> ExitCode {
 fn say(message: &Message) {
     let text = serde_json::to_string(message).expect("messages are plain data");
     let mut out = std::io::stdout().lock();
-    // A parent that is gone cannot be notified; the child is about to be killed.
+    // Ignore write errors: if the parent has exited, the child is about to be killed anyway.
     let _ = writeln!(out, "{MARK}{text}").and_then(|()| out.flush());
 }
 
-/// Makes an interrupt or a request to end stop the run in order, scratch removed.
+/// Installs signal handlers so that an interrupt or termination request stops the run cleanly and
+/// the scratch files are removed.
 pub fn catch_interrupts() {
     extern "C" fn note(_: libc::c_int) {
         INTERRUPTED.store(true, Ordering::Relaxed);
@@ -63,12 +65,13 @@ pub fn catch_interrupts() {
     }
 }
 
-/// Whether the run is to stop.
+/// Returns whether a signal has requested the run to stop.
 pub fn interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// Runs a child to its end, or kills it after `limit`. Returns its messages, failures among them.
+/// Runs `task` in a child process, killing it if it exceeds `limit`. Returns its messages,
+/// including any failure.
 pub fn supervise(task: &Task, limit: Duration) -> Result<Vec<Message>> {
     let mut child = Guard(
         Command::new(std::env::current_exe()?)
@@ -98,14 +101,15 @@ pub fn supervise(task: &Task, limit: Duration) -> Result<Vec<Message>> {
     Ok(received)
 }
 
-/// The last two lines that say something: of a panic, where it was and what it said.
+/// Returns the last two meaningful lines of error output. For a panic, these are its location and
+/// message.
 fn last_words(errors: &str) -> String {
     let telling = |line: &&str| !line.trim().is_empty() && !line.starts_with("note:");
     let lines: Vec<&str> = errors.lines().filter(telling).collect();
     lines[lines.len().saturating_sub(2)..].join(" ")
 }
 
-/// Kills the child if the parent gives up on it.
+/// Kills and reaps the child process when dropped.
 struct Guard(Child);
 
 impl Drop for Guard {
@@ -135,7 +139,8 @@ fn listen(child: &mut Child) -> Result<(Receiver<Message>, JoinHandle<String>)> 
     Ok((messages, errors))
 }
 
-/// Collects messages until the child ends; false if it had to be killed for its time.
+/// Collects messages until the child exits. Returns `false` if it had to be killed because of the
+/// time limit or an interrupt.
 fn follow(
     child: &mut Child,
     messages: &Receiver<Message>,

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line options of the store benchmark.
 
 use std::path::PathBuf;
 
@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::MIN_VALUE;
 
-/// Measure aryavarth and its peers on the same work, one process per measurement.
+/// Benchmark aryavarth and other stores on the same workloads, using one process per measurement.
 #[derive(Parser)]
 #[command(name = "aryavarth-bench", version)]
 pub struct Args {
-    /// Rows to measure, or beginnings of their names (`get`, `durable-8w`); all by default.
+    /// Benchmarks to run, by name or name prefix (`get`, `durable-8w`); all by default.
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub rows: Vec<String>,
     /// Stores to measure; all by default.
@@ -20,49 +20,51 @@ pub struct Args {
     /// Number of keys.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..))]
     pub keys: u64,
-    /// Number of keys in the memory rows [default: as --keys].
+    /// Number of keys in the memory benchmarks [default: same as --keys].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1000..))]
     pub memory_keys: Option<u64>,
-    /// Bytes of a value; several sizes are measured one after the other.
+    /// Value size in bytes; multiple sizes are measured in turn.
     #[arg(long, value_delimiter = ',', default_values_t = [100], value_name = "N",
           value_parser = parse_value_len)]
     pub value: Vec<usize>,
-    /// Runs of each measurement; the median is reported.
+    /// Number of runs of each measurement; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub runs: u16,
-    /// Length of a timed phase of gets, mixes and durable sets.
+    /// Duration in seconds of the timed phase for gets, mixed workloads and durable sets.
     #[arg(long, default_value_t = 4.0)]
     pub seconds: f64,
-    /// Longest timed phase of loads and overwrites; what is missing is then added untimed.
+    /// Time limit for the timed phase of loads and overwrites; any remaining writes are then made
+    /// untimed.
     #[arg(long, default_value_t = 20.0, value_name = "SECONDS")]
     pub limit: f64,
-    /// Longest wait for the disk to come to rest.
+    /// Maximum time to wait for disk activity to stop.
     #[arg(long = "settle", default_value_t = 15.0, value_name = "SECONDS")]
     pub idle_timeout: f64,
-    /// Size of each store's own cache, if it has one.
+    /// Size in MiB of each store's own cache, if it has one.
     #[arg(long, default_value_t = 256, value_name = "N")]
     pub cache_mib: usize,
-    /// Drop the files from the page cache before each run of `reopen` and of scans by one thread.
+    /// Evict the files from the page cache before each run of `reopen` and of single-threaded
+    /// scans.
     #[arg(long)]
     pub cold: bool,
-    /// Longest life of one child process [default: from the number of keys].
+    /// Time limit for each child process [default: derived from the number of keys].
     #[arg(long, value_name = "SECONDS")]
     pub child_limit: Option<f64>,
-    /// Where to keep the stores while they are measured [default: beside the binary].
+    /// Directory for the stores being measured [default: next to the binary].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Write every run as one line of JSON, too.
+    /// Also write the results of each run to this file, as one line of JSON.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Check that everything works: 20,000 keys, one run, one second.
+    /// Run a quick smoke test with 20,000 keys and a single one-second run.
     #[arg(long)]
     pub quick: bool,
-    /// List rows and stores, and measure nothing.
+    /// List the available benchmarks and stores, and exit.
     #[arg(long)]
     pub list: bool,
 }
 
-/// What a child has to know of the command line.
+/// The command-line settings that are passed on to a child process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settings {
     pub keys: u64,
@@ -84,7 +86,7 @@ fn parse_value_len(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Reads the command line; ends the process if it makes no sense.
+/// Parses the command line, exiting the process if it is invalid.
 pub fn parse() -> Args {
     let mut args = Args::parse();
     if args.quick {
@@ -95,7 +97,7 @@ pub fn parse() -> Args {
 }
 
 impl Args {
-    /// The settings of a measurement with values of `value` bytes.
+    /// Returns the settings for a measurement with values of `value` bytes.
     pub fn settings(&self, value: usize, runs: usize) -> Settings {
         Settings {
             keys: self.keys,

@@ -1,4 +1,5 @@
-//! Keys and values: made from a number, so that what is read back can be checked.
+//! Derives keys and values from a key number, so that the data read back from a store can be
+//! verified.
 
 use fastrand::Rng;
 
@@ -7,26 +8,26 @@ use crate::random::mix;
 const POOL: usize = 1 << 20;
 const SALT: u64 = 0x6a09_e667_f3bc_c908;
 
-/// The smallest value: it holds the number of its key.
+/// Minimum value size in bytes, which is enough to hold the key's number.
 pub const MIN_VALUE: usize = 8;
-/// The smallest key: two scrambled words.
+/// Minimum key size in bytes, which is enough for two scrambled 64-bit words.
 pub const MIN_KEY: usize = 16;
 
-/// Makes keys and values of one size.
+/// Generates keys and values of fixed sizes.
 ///
-/// A key is its number scrambled to 16 bytes, then padding to its length. A value begins with the
-/// number of its key and, if there is room, its version; the rest cannot be compressed.
+/// A key consists of its number scrambled into 16 bytes, followed by padding. A value starts with
+/// the number of its key and, if there is room, its version. The remainder is incompressible.
 pub struct Data {
     key_len: usize,
     value_len: usize,
     pool: Vec<u8>,
-    /// Mean distance between the first words of neighbouring keys, if keys have the order of their
-    /// numbers.
+    /// The mean distance between the 64-bit prefixes of adjacent keys, or `None` if keys are not
+    /// sorted by number.
     gap: Option<u64>,
 }
 
 impl Data {
-    /// A maker of keys and values with these lengths.
+    /// Creates a generator for keys and values with the given lengths in bytes.
     pub fn new(key_len: usize, value_len: usize) -> Self {
         assert!(key_len >= MIN_KEY && value_len >= MIN_VALUE, "keys or values too small");
         let mut rng = Rng::with_seed(SALT);
@@ -35,12 +36,12 @@ impl Data {
         Self { key_len, value_len, pool, gap: None }
     }
 
-    /// Makes keys with the numbers `0..keys` that are in the order of their numbers.
+    /// Creates a generator whose keys, numbered `0..keys`, sort in the order of their numbers.
     pub fn in_order(key_len: usize, value_len: usize, keys: u64) -> Self {
         Self { gap: Some(u64::MAX / keys), ..Self::new(key_len, value_len) }
     }
 
-    /// Bytes of one key and its value.
+    /// Returns the combined size of one key and its value, in bytes.
     pub fn pair_len(&self) -> usize {
         self.key_len + self.value_len
     }
@@ -50,7 +51,8 @@ impl Data {
         out.resize(self.key_len, b'.');
         let first = match self.gap {
             None => mix(i),
-            // Random within the gap, so that keys look as random as the others.
+            // Add a random offset within the gap, so that ordered keys look as random as unordered
+            // ones.
             Some(gap) => i * gap + ((u128::from(mix(i)) * u128::from(gap)) >> 64) as u64,
         };
         out[..8].copy_from_slice(&first.to_be_bytes());
@@ -70,22 +72,22 @@ impl Data {
         out
     }
 
-    /// Whether `value` can be the value of key number `i`.
+    /// Returns whether `value` has the expected length and belongs to key number `i`.
     pub fn matches(&self, i: u64, value: &[u8]) -> bool {
         value.len() == self.value_len && value[..8] == i.to_le_bytes()
     }
 
-    /// The number of the key written in `value`.
+    /// Returns the key number embedded in `value`.
     pub fn number(value: &[u8]) -> Option<u64> {
         value.get(..8)?.try_into().ok().map(u64::from_le_bytes)
     }
 
-    /// The version written in `value`, if it is long enough to hold one.
+    /// Returns the version embedded in `value`, if it is long enough to hold one.
     pub fn version(value: &[u8]) -> Option<u32> {
         value.get(8..12)?.try_into().ok().map(u32::from_le_bytes)
     }
 
-    /// Whether `value` is, to the last byte, the value of key `i` at the version it names.
+    /// Returns whether `value` is byte-for-byte the value of key `i` at its embedded version.
     pub fn is_intact(&self, i: u64, value: &[u8]) -> bool {
         let version = Self::version(value).unwrap_or_default();
         let mut expected = Vec::new();

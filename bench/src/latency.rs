@@ -6,31 +6,31 @@ use hdrhistogram::Histogram;
 
 const LONGEST: u64 = 600_000_000_000;
 
-/// A histogram of nanoseconds.
+/// A histogram of latencies in nanoseconds.
 pub struct Latency(Histogram<u64>);
 
 impl Latency {
-    /// An empty one.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self(Histogram::new_with_bounds(1, LONGEST, 3).expect("the bounds are valid"))
     }
 
-    /// Adds one operation.
+    /// Records the latency of one operation.
     pub fn record(&mut self, time: Duration) {
         self.0.saturating_record(time.as_nanos().min(u128::from(LONGEST)) as u64);
     }
 
-    /// Adds all operations of another histogram.
+    /// Adds all samples from another histogram.
     pub fn merge(&mut self, other: &Self) {
         self.0.add(&other.0).expect("both have the same bounds");
     }
 
-    /// The latency, in microseconds, that the fraction `q` of the operations did not exceed.
+    /// Returns the latency at quantile `q`, in microseconds.
     pub fn micros_at(&self, q: f64) -> f64 {
         self.0.value_at_quantile(q) as f64 / 1e3
     }
 
-    /// The longest latency in microseconds.
+    /// Returns the maximum latency in microseconds.
     pub fn max_micros(&self) -> f64 {
         self.0.max() as f64 / 1e3
     }

@@ -1,4 +1,4 @@
-//! What the machine itself can do: the figures no store can beat.
+//! Measures the raw disk and memory performance of the machine, which no store can exceed.
 
 use std::fs::{File, OpenOptions};
 use std::hint::black_box;
@@ -19,7 +19,8 @@ const FILE: usize = 256 * MIB;
 const RECORD: usize = 128;
 const COPY: usize = 64 * MIB;
 
-/// All limits, as label and text. Files are made in `dir`.
+/// Measures all hardware limits and returns each as a label and a formatted result. Scratch files
+/// are created in `dir`.
 pub fn limits(dir: &Path, settings: &Settings) -> Result<Vec<(String, String)>> {
     let time = Duration::from_secs_f64(settings.seconds);
     let read_file = dir.join("read");
@@ -57,7 +58,7 @@ fn synced_appends(path: &Path, time: Duration) -> Result<(String, String)> {
     Ok(("append of 128 B + fdatasync".into(), time_appends(path, time)?.text()))
 }
 
-/// The median time of appending 128 bytes to a file of its own and syncing it.
+/// Returns the median time, in microseconds, to append 128 bytes to a scratch file and sync it.
 pub fn synced_append_micros(path: &Path, time: Duration) -> Result<f64> {
     let micros = time_appends(path, time)?.latency.micros_at(0.5);
     std::fs::remove_file(path)?;
@@ -75,7 +76,8 @@ fn time_appends(path: &Path, time: Duration) -> Result<Repeated> {
 fn synced_overwrites(path: &Path, time: Duration) -> Result<(String, String)> {
     let file = create(path)?;
     let blocks = 16 * MIB / 4096;
-    // Written, not only reserved: converting reserved blocks would cost a metadata write a sync.
+    // Write the blocks instead of just reserving them, because converting reserved blocks would add
+    // a metadata write to every sync.
     file.write_all_at(&vec![0; blocks * 4096], 0)?;
     file.sync_all()?;
     let mut place = 0;
@@ -87,7 +89,7 @@ fn synced_overwrites(path: &Path, time: Duration) -> Result<(String, String)> {
     Ok(("write of 4 KiB + fdatasync, preallocated file".into(), done.text()))
 }
 
-/// What came of an operation done over and over.
+/// The throughput and latency of a repeated operation.
 struct Repeated {
     rate: f64,
     latency: Latency,
@@ -101,7 +103,7 @@ impl Repeated {
     }
 }
 
-/// Calls `op` until time is up.
+/// Calls `op` repeatedly for the duration `time`, measuring its throughput and latency.
 fn repeat(time: Duration, mut op: impl FnMut() -> Result<()>) -> Result<Repeated> {
     let mut latency = Latency::new();
     let begin = Instant::now();
@@ -127,10 +129,11 @@ fn random_preads(path: &Path, time: Duration) -> Result<(String, String)> {
 
 fn random_mapped_reads(path: &Path, time: Duration) -> Result<(String, String)> {
     let file = File::open(path)?;
-    // SAFETY: the file lies in this process's scratch directory and is not changed any more.
+    // SAFETY: the file is in this process's scratch directory and is not modified while it is
+    // mapped.
     let map = unsafe { Mmap::map(&file)? };
     let mut buffer = [0; RECORD];
-    // The first touch of a page is a fault; it is the steady state that is of interest.
+    // Fault in every page first, so that only the steady state is measured.
     let touched: u64 = map.iter().step_by(4096).map(|byte| u64::from(*byte)).sum();
     black_box(touched);
     let rate = reads(time, |place| {

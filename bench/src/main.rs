@@ -1,19 +1,19 @@
-//! Measures aryavarth and its peers on the same work, in one run.
+//! Benchmarks Aryavarth and other embedded stores on identical workloads in a single run.
 //!
-//! The binary has two faces. As the *parent* it walks over rows (what is measured) and stores
-//! (who is measured), and starts itself once for every pair; as the *child* it opens one store,
-//! does one piece of work and prints what it measured. A process per measurement keeps memory,
-//! CPU time and caches of one store out of the figures of the next.
+//! The binary has two roles. As the *parent*, it iterates over rows (the benchmarks) and stores,
+//! and spawns a copy of itself for each combination. As the *child*, it opens one store, runs one
+//! workload and prints its measurements. Using a separate process for each measurement keeps one
+//! store's memory, CPU time and caches from affecting the results of the next.
 //!
-//! | module | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`cli`] | the command line |
-//! | [`rows`] | the catalogue of rows |
-//! | [`stores`] | one adapter per store, and what each durability setting survives |
-//! | [`workloads`] | the work itself, one file per family |
-//! | [`machine`] | what the machine can do at best |
-//! | [`child`], [`runner`] | the protocol between parent and child, and the parent's loop |
-//! | [`metrics`] | the figures of a run, and their medians |
+//! | [`cli`] | the command-line options |
+//! | [`rows`] | the catalogue of benchmarks |
+//! | [`stores`] | an adapter for each store, and the failures that each durability setting survives |
+//! | [`workloads`] | the workloads, with one file per family |
+//! | [`machine`] | measurements of the hardware's limits |
+//! | [`child`], [`runner`] | the protocol between parent and child, and the parent's main loop |
+//! | [`metrics`] | the metrics of a run and their medians |
 
 mod child;
 mod cli;
@@ -31,7 +31,7 @@ mod workloads;
 
 use std::process::ExitCode;
 
-/// One error type for a tool whose only answer to an error is to print it.
+/// A result with a boxed error, which is sufficient because this tool only ever prints errors.
 pub type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
 fn main() -> ExitCode {

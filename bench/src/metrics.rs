@@ -1,11 +1,11 @@
-//! The figures of a run, and their medians over several runs.
+//! The metrics of a benchmark run, and their medians over several runs.
 
 use std::collections::BTreeMap;
 
-/// Figures of one run, by name.
+/// The metrics of one run, keyed by name.
 pub type Figures = BTreeMap<String, f64>;
 
-/// The median: the middle value, or the mean of the two in the middle.
+/// Returns the median of `values`, averaging the two middle ones if their count is even.
 pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_unstable_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -16,7 +16,7 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// The median of each figure over some runs.
+/// Returns the median of each metric across `runs`.
 pub fn medians(runs: &[Figures]) -> Figures {
     let mut names: Vec<&String> = runs.iter().flat_map(BTreeMap::keys).collect();
     names.sort_unstable();

@@ -9,7 +9,8 @@ pub fn mix(x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// YCSB's scrambled Zipfian generator (constant 0.99): the popular keys lie anywhere.
+/// YCSB's scrambled Zipfian generator (constant 0.99), which scatters the popular keys across the
+/// keyspace.
 pub struct Zipf {
     items: u64,
     rng: Rng,
@@ -20,11 +21,12 @@ pub struct Zipf {
 
 impl Zipf {
     const THETA: f64 = 0.99;
-    /// YCSB draws from ten billion items whatever the number of keys, and folds.
+    /// YCSB always draws from ten billion items and then hashes the result into the actual number
+    /// of keys.
     const DRAWN: f64 = 10_000_000_000.0;
     const ZETA_DRAWN: f64 = 26.469_028_201_783_02;
 
-    /// A generator of numbers below `items`.
+    /// Creates a generator of numbers in `0..items`.
     pub fn new(items: u64, seed: u64) -> Self {
         let zeta2 = 1.0 + 0.5f64.powf(Self::THETA);
         let eta =
@@ -50,7 +52,7 @@ impl Zipf {
         (Self::DRAWN * (self.eta * u - self.eta + 1.0).powf(self.alpha)) as u64
     }
 
-    /// The next number.
+    /// Returns the next number from the distribution.
     pub fn draw(&mut self) -> u64 {
         fnv64(self.rank()) % self.items
     }
@@ -62,8 +64,8 @@ fn fnv64(value: u64) -> u64 {
     })
 }
 
-/// A random order of `0..n` that takes no memory: a bijection over the next power of two,
-/// walked until it lands below `n`.
+/// A random permutation of `0..n` in constant memory. It applies a bijection over the next power of
+/// two repeatedly until the result is below `n`.
 pub struct Shuffle {
     n: u64,
     mask: u64,
@@ -72,14 +74,14 @@ pub struct Shuffle {
 }
 
 impl Shuffle {
-    /// The order that belongs to `seed`.
+    /// Creates the permutation of `0..n` determined by `seed`.
     pub fn new(n: u64, seed: u64) -> Self {
         let bits = (u64::BITS - n.max(2).saturating_sub(1).leading_zeros()).max(1);
         let mask = u64::MAX >> (u64::BITS - bits);
         Self { n, mask, shift: (bits / 2).max(1), seed: mix(seed) }
     }
 
-    /// What stands at place `i`.
+    /// Returns the element at position `i` of the permutation.
     pub fn at(&self, i: u64) -> u64 {
         let mut x = i;
         loop {

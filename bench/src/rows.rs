@@ -1,78 +1,80 @@
-//! The catalogue of rows: what is measured, by name.
+//! The catalogue of benchmarks. Each is called a row, because it becomes one row of the results.
 
 use crate::stores::{Direction, Durability};
 
-/// How keys are chosen.
+/// The distribution from which a benchmark chooses the keys to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pick {
-    /// Each present key alike.
+    /// Every existing key is equally likely.
     Uniform,
-    /// YCSB's scrambled Zipfian, constant 0.99.
+    /// YCSB's scrambled Zipfian distribution with the constant 0.99.
     Zipf,
     /// Keys that were never set.
     Missing,
 }
 
-/// The keys of a row, and the keyspace in which this store keeps them. The other stores always keep
-/// keys in order.
+/// How a benchmark's keys are generated, and which kind of keyspace Aryavarth stores them in. The
+/// other stores always keep their keys sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// In the default keyspace. Loads set them in random order.
+    /// Keys are stored in the default hashed keyspace and loaded in random order.
     Hashed,
-    /// In an ordered keyspace. Loads set them in random order.
+    /// Keys are stored in an ordered keyspace and loaded in random order.
     Ordered,
-    /// In an ordered keyspace. The number of a key is its rank. Loads set them in order.
+    /// Keys are stored in an ordered keyspace and loaded in sorted order. A key's number equals its
+    /// rank.
     Ranked,
 }
 
-/// The work of a row.
+/// The workload that a benchmark runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// The limits of the machine; no store.
+    /// Measure the limits of the hardware, without any store.
     Machine,
-    /// A load, gets, scans and mixes on one store, and then opening it after a kill.
+    /// Run a load, gets, scans and mixed workloads on one store, then kill it and measure reopening
+    /// it.
     Summary,
     /// Set each key once.
     Load,
     /// Set each key three more times, in random order.
     Overwrite,
-    /// Get keys.
+    /// Get keys chosen by `pick`, using `threads` threads.
     Get { pick: Pick, threads: usize },
-    /// Get and set keys, Zipfian; `reads` in a hundred are gets.
+    /// Get and set keys with a Zipfian distribution. `reads` is the percentage of gets.
     Ycsb { reads: u64, threads: usize },
     /// Set keys, each synced before it is acknowledged.
     Durable { writers: usize },
-    /// Transactions that read and change two keys, of at most `keys`.
+    /// Run transactions that each read and modify two out of at most `keys` keys.
     Transactions { durability: Durability, threads: usize, keys: u64 },
-    /// Open after a kill in the middle of writing.
+    /// Reopen a store whose process was killed while writing.
     Reopen,
-    /// Memory a key, for keys of this length and values of eight bytes.
+    /// Measure the memory per key, with `key_len`-byte keys and 8-byte values.
     Memory { key_len: usize },
-    /// Gets and sets with and without a compaction beside them.
+    /// Run gets and sets with and without a concurrent compaction.
     Compaction,
-    /// Read this many entries in order, from a random key on.
+    /// Scan `length` consecutive entries, starting at a random key.
     Scan { length: u64, direction: Direction },
-    /// The same in ascending order, after a full compaction.
+    /// Scan `length` entries in ascending order after a full compaction.
     ScanCompacted { length: u64 },
-    /// The same by several threads, while another one overwrites keys.
+    /// Scan on `scanners` threads while another thread overwrites keys.
     ScanBesideWriter { length: u64, scanners: usize },
-    /// Short scans, and inserts.
+    /// Run YCSB workload E, a mix of short scans and inserts.
     YcsbE,
-    /// Count the keys in a range with this many.
+    /// Count the keys in a range that contains `length` keys.
     Count { length: u64 },
     /// Find an entry by its rank.
     Nth,
 }
 
-/// One row.
+/// The definition of one benchmark, which becomes a row of the results.
 pub struct Row {
-    /// What it is called on the command line.
+    /// The name that selects the benchmark on the command line.
     pub name: &'static str,
-    /// What it says above its figures.
+    /// The heading printed above the benchmark's results.
     pub title: &'static str,
-    /// What is done.
+    /// The workload to run.
     pub work: Work,
-    /// With which keys.
+    /// The key order and kind of keyspace to use.
     pub keys: Keys,
 }
 
@@ -96,7 +98,7 @@ const fn get(name: &'static str, title: &'static str, pick: Pick, threads: usize
     row(name, title, Work::Get { pick, threads })
 }
 
-/// All rows, in the order they are run.
+/// All benchmarks, in the order in which they run.
 pub const ROWS: &[Row] = &[
     row("machine", "limits of this machine", Work::Machine),
     ranked("summary", "the figures of the benchmark page", Work::Summary),
@@ -223,9 +225,10 @@ pub const ROWS: &[Row] = &[
 ];
 
 impl Row {
-    /// Whether each run starts a child and an empty directory of its own, because it changes the
-    /// amount of data, or because the disk's mood changes: runs of all stores then take turns. The
-    /// others repeat the timed part in place.
+    /// Returns whether each run needs its own child process and empty directory, with the stores
+    /// taking turns. That is the case if the workload changes the amount of data or is sensitive to
+    /// fluctuations in disk performance. Other benchmarks repeat their timed phase on the same
+    /// store.
     pub fn starts_fresh(&self) -> bool {
         matches!(
             self.work,
@@ -239,23 +242,25 @@ impl Row {
         )
     }
 
-    /// Whether the size of values is given by the row itself.
+    /// Returns whether the benchmark ignores the value size given on the command line.
     pub fn has_own_value(&self) -> bool {
         matches!(self.work, Work::Memory { .. } | Work::Machine)
     }
 
-    /// How often it is worth running, if `runs` were asked for.
+    /// Returns how many of the requested `runs` to perform. Memory and hardware measurements run
+    /// only once.
     pub fn runs(&self, runs: usize) -> usize {
         if matches!(self.work, Work::Memory { .. } | Work::Machine) { 1 } else { runs }
     }
 }
 
-/// The row called `name`.
+/// Returns the benchmark called `name`.
 pub fn find(name: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.name == name)
 }
 
-/// The rows chosen by names or beginnings of names; all if there are none.
+/// Returns the benchmarks whose names start with any of `chosen`, or all of them if `chosen` is
+/// empty.
 pub fn select(chosen: &[String]) -> crate::Result<Vec<&'static Row>> {
     for name in chosen {
         if !ROWS.iter().any(|row| row.name.starts_with(name.as_str())) {

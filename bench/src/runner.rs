@@ -1,4 +1,5 @@
-//! The parent: goes over rows and stores, starts a child for each pair, keeps what they say.
+//! The parent process, which spawns a child for each combination of benchmark and store and
+//! collects the results.
 
 use std::fs::File;
 use std::io::Write;
@@ -15,7 +16,7 @@ use crate::scratch::Scratch;
 use crate::stores;
 use crate::workloads::{Message, Part, Task};
 
-/// Measures what `args` asks for, and prints it.
+/// Runs the benchmarks selected by `args` and prints the results.
 pub fn run(args: &Args) -> Result<()> {
     if args.list {
         list();
@@ -65,7 +66,7 @@ struct Run<'a> {
     json: Option<File>,
 }
 
-/// What one store did in one row.
+/// The results of one store in one benchmark.
 #[derive(Default)]
 struct Cell {
     runs: Vec<Figures>,
@@ -92,8 +93,8 @@ impl Run<'_> {
         let mut cells: Vec<Cell> = stores.iter().map(|_| Cell::default()).collect();
         let runs = row.runs(usize::from(self.args.runs));
         println!("{}: {}", row.name, heading(row, &self.args.settings(value, runs)));
-        // Runs of one store are spread over the row, so that a change of the machine's mood
-        // meets all stores; where the state is kept, one child does all runs.
+        // Interleave the runs of the stores, so that fluctuations in machine performance affect
+        // them all. If the runs reuse one filled store, a single child performs them all instead.
         let (rounds, in_child) = if row.starts_fresh() { (runs, 1) } else { (1, runs) };
         for _ in 0..rounds {
             for (store, cell) in stores.iter().zip(&mut cells) {
@@ -143,7 +144,7 @@ impl Run<'_> {
         }
         task.part = Part::Measure;
         let mut second = supervise(&task, limit)?;
-        // Both children of a summary belong to one run.
+        // The summary benchmark uses two children for one run, so merge their metrics.
         if let Some(Message::Run { figures: earlier, .. }) = messages.first()
             && let Some(Message::Run { figures, .. }) = second.first_mut()
         {
@@ -152,7 +153,8 @@ impl Run<'_> {
         Ok(second)
     }
 
-    /// Generous: it is there for a store that hangs, not for one that is slow.
+    /// Returns the time limit for a child. It is generous, because it should only catch stores that
+    /// hang, not slow ones.
     fn time_limit(&self, settings: &Settings) -> Duration {
         let keys = settings.keys.max(settings.memory_keys) as f64;
         let timed = settings.limit

@@ -1,4 +1,4 @@
-//! The scratch directory of a run: removed at its end, however it ends.
+//! The scratch directory of a benchmark run, which is removed however the run ends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +7,12 @@ use crate::Result;
 
 const PREFIX: &str = "aryavarth-bench-";
 
-/// A directory named after this process.
+/// A scratch directory that is named after this process's ID and removed on drop.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Makes one under `parent`, or beside the binary's build directory, and removes those that
-    /// killed runs left there.
+    /// Creates a scratch directory under `parent`, or by default next to the binary's build
+    /// directory. Directories left there by killed runs are removed.
     pub fn new(parent: Option<&Path>) -> Result<Self> {
         let parent = match parent {
             Some(parent) => parent.to_path_buf(),
@@ -25,7 +25,7 @@ impl Scratch {
         Ok(Self(dir))
     }
 
-    /// A directory for one store; the one before is removed.
+    /// Returns an empty directory for the next store, removing the previous store.
     pub fn fresh(&self) -> Result<PathBuf> {
         let dir = self.0.join("store");
         if dir.exists() {
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn it_goes_and_takes_leftovers_with_it() {
         let parent = tempfile::tempdir().unwrap();
-        // No process can have this number.
+        // Use a process ID that cannot exist.
         let leftover = parent.path().join(format!("{PREFIX}4294967295"));
         fs::create_dir(&leftover).unwrap();
         let scratch = Scratch::new(Some(parent.path())).unwrap();

@@ -1,4 +1,4 @@
-//! What this process has used: memory, CPU time, bytes on disk.
+//! Measures this process's use of memory, CPU time and disk space.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,14 +13,15 @@ use crate::Result;
 /// Resident memory in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// All resident pages, pages of mapped files among them (`VmRSS`).
+    /// Total resident memory in bytes, including pages of mapped files (`VmRSS`).
     pub resident: u64,
-    /// Resident pages that belong to no file (`RssAnon`): the kernel cannot drop them.
+    /// Resident memory in bytes that is not backed by a file (`RssAnon`), which the kernel cannot
+    /// simply drop.
     pub anonymous: u64,
 }
 
 impl Memory {
-    /// Of this process, now.
+    /// Reads the current memory usage of this process.
     pub fn now() -> Result<Self> {
         let status = fs::read_to_string("/proc/self/status")?;
         Ok(Self { resident: field(&status, "VmRSS:")?, anonymous: field(&status, "RssAnon:")? })
@@ -47,23 +48,23 @@ fn field(status: &str, name: &str) -> Result<u64> {
 /// CPU time of all threads of this process.
 #[derive(Clone, Copy, Debug)]
 pub struct Cpu {
-    /// In user mode.
+    /// CPU time spent in user mode.
     pub user: Duration,
-    /// In the kernel on behalf of the process.
+    /// CPU time spent in the kernel on behalf of the process.
     pub sys: Duration,
 }
 
 impl Cpu {
-    /// Of this process, since it began.
+    /// Reads the CPU time that this process has used since it started.
     pub fn now() -> Self {
         // SAFETY: all-zero bytes are a valid `rusage`.
         let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-        // SAFETY: `usage` is a valid place to write to; RUSAGE_SELF always succeeds.
+        // SAFETY: `usage` is valid for writes, and `getrusage` cannot fail for `RUSAGE_SELF`.
         unsafe { libc::getrusage(libc::RUSAGE_SELF, &mut usage) };
         Self { user: duration(usage.ru_utime), sys: duration(usage.ru_stime) }
     }
 
-    /// User and kernel together.
+    /// Returns the sum of user and kernel CPU time.
     pub fn total(self) -> Duration {
         self.user + self.sys
     }
@@ -81,28 +82,29 @@ fn duration(time: libc::timeval) -> Duration {
     Duration::from_micros(time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64)
 }
 
-/// Bytes this process caused to be sent to the device (`write_bytes` of `/proc/self/io`).
+/// Returns the number of bytes that this process has sent to the storage device (`write_bytes` in
+/// `/proc/self/io`).
 pub fn device_bytes_written() -> Result<u64> {
     let io = fs::read_to_string("/proc/self/io")?;
     let line = io.lines().find_map(|line| line.strip_prefix("write_bytes:"));
     Ok(line.ok_or("no write_bytes in /proc/self/io")?.trim().parse()?)
 }
 
-/// Bytes of the files under a directory.
+/// The disk space used by the files under a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// Blocks that are really allocated.
+    /// Total size in bytes of the blocks that are actually allocated.
     pub allocated: u64,
-    /// Lengths of the files; holes count.
+    /// Total length of the files in bytes, including holes.
     pub apparent: u64,
 }
 
 impl Disk {
-    /// Of all files under `dir`.
+    /// Measures the disk usage of all files under `dir`.
     pub fn of(dir: &Path) -> Result<Self> {
         let mut sum = Self::default();
         for_each_file(dir, &mut |path| {
-            // A background job may delete a file between listing and asking.
+            // Ignore errors, because a background job may delete a file after it was listed.
             if let Ok(meta) = fs::symlink_metadata(path) {
                 sum.allocated += meta.blocks() * 512;
                 sum.apparent += meta.len();
@@ -129,7 +131,7 @@ fn for_each_file(dir: &Path, see: &mut dyn FnMut(&Path)) -> Result<()> {
     Ok(())
 }
 
-/// Writes all files under `dir` back and drops them from the page cache.
+/// Syncs all files under `dir` and evicts them from the page cache.
 pub fn evict(dir: &Path) -> Result<()> {
     for_each_file(dir, &mut |path| {
         if let Ok(file) = File::open(path) {

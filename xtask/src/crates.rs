@@ -1,9 +1,10 @@
-//! Rules for crates: their dependencies and their names.
+//! Checks that crates only have permitted dependencies and are not imported under other names.
 
 use crate::rust::identifiers;
 use crate::tree::Tree;
 
-/// Finds dependencies on our crates and on `confined` libraries that are not `allowed`.
+/// Reports dependencies on workspace crates and on `confined` libraries that are not listed in
+/// `allowed`.
 pub fn dependencies(tree: &Tree, allowed: &[(&str, &str)], confined: &[&str]) -> Vec<String> {
     let mut findings = Vec::new();
     for manifest in tree.files.iter().filter(|file| file.in_crate().1 == "Cargo.toml") {
@@ -24,7 +25,7 @@ pub fn dependencies(tree: &Tree, allowed: &[(&str, &str)], confined: &[&str]) ->
     findings
 }
 
-/// The dependencies in a manifest, without those for tests and build scripts.
+/// Returns the dependencies listed in a manifest, excluding dev and build dependencies.
 fn packages(manifest: &str) -> Vec<&str> {
     let mut packages = Vec::new();
     let mut is_listing = false;
@@ -40,7 +41,7 @@ fn packages(manifest: &str) -> Vec<&str> {
     packages
 }
 
-/// Finds second names for our crates, in imports and in manifests.
+/// Reports imports and manifests that give a workspace crate an alias.
 pub fn aliases(tree: &Tree) -> Vec<String> {
     let mut places = Vec::new();
     for file in tree.rust() {

@@ -1,11 +1,11 @@
-//! Finds cycles of imports between the top-level modules of a crate, without its tests.
+//! Finds import cycles between the top-level modules of a crate, ignoring test code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rust::leading_identifier;
 use crate::tree::Tree;
 
-/// The first place at which one module names another.
+/// Maps each pair of importing and imported module to the source location of the first such import.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
 /// Reports the import cycles of the crate `name`. Imports by the module `hub` are ignored, and the
@@ -44,7 +44,7 @@ pub fn check(tree: &Tree, name: &str, hub: Option<&str>, groups: &[&str]) -> Vec
     cyclic.map(|((from, to), place)| format!("{place}: {from} imports {to} in a cycle")).collect()
 }
 
-/// The module of each name that the root of a crate exports again.
+/// Maps each name that the crate root re-exports to the module that defines it.
 fn origins(root: &str) -> BTreeMap<&str, &str> {
     let mut origins = BTreeMap::new();
     for (path, _) in root.split("pub use ").skip(1).filter_map(|text| text.split_once(';')) {
@@ -56,7 +56,8 @@ fn origins(root: &str) -> BTreeMap<&str, &str> {
     origins
 }
 
-/// `a` for a text that begins with `a::b`; `a` and `d` for `{a::{b, c}, d}`.
+/// Returns the first segment of each path that `text` starts with: `a` for `a::b`, and `a` and `d`
+/// for `{a::{b, c}, d}`.
 fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
         return vec![leading_identifier(text)];

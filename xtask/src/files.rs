@@ -1,4 +1,4 @@
-//! Rules for each Rust file: its heading, and what it may name.
+//! Checks that each Rust file starts with a module comment and uses no forbidden names.
 
 use crate::rules::{self, Wall};
 use crate::tree::{File, Tree};
@@ -39,7 +39,7 @@ pub fn walls(tree: &Tree, walls: &[Wall]) -> Vec<String> {
     findings
 }
 
-/// Repeats the prefix of `std::{fs, io}` for each name.
+/// Expands a grouped import such as `std::{fs, io}` so that each name has the full prefix.
 fn with_whole_paths(code: &str) -> String {
     let Some((prefix, names)) = code.split_once("::{") else { return code.to_owned() };
     names.split(", ").map(|name| format!("{prefix}::{name} ")).collect()

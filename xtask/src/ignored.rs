@@ -1,4 +1,5 @@
-//! Finds the tests that `cargo test` ignores. Each needs a reason for which a step of `.ci/run` runs it.
+//! Finds the tests that `cargo test` ignores. Each must give a known reason, which determines the
+//! step of `.ci/run` that runs it.
 
 use crate::rust::identifiers;
 use crate::tree::Tree;
@@ -6,11 +7,12 @@ use crate::tree::Tree;
 struct Ignored<'a> {
     place: String,
     name: &'a str,
-    /// Empty if there is none, or if a condition ignores the test.
+    /// The reason given in the `ignore` attribute. Empty if there is none or if the test is ignored
+    /// conditionally.
     reason: &'a str,
 }
 
-/// Finds tests whose reason begins with none of `reasons`.
+/// Reports ignored tests whose reason does not start with any of `reasons`.
 pub fn check(tree: &Tree, reasons: &[&str]) -> Vec<String> {
     let mut tests = all(tree);
     tests.retain(|test| !reasons.iter().any(|reason| test.reason.starts_with(reason)));
@@ -20,7 +22,7 @@ pub fn check(tree: &Tree, reasons: &[&str]) -> Vec<String> {
     tests.into_iter().map(finding).collect()
 }
 
-/// The names of the tests whose reason begins with `reason`.
+/// Returns the names of the ignored tests whose reason starts with `reason`.
 pub fn names<'a>(tree: &'a Tree, reason: &str) -> Vec<&'a str> {
     all(tree).iter().filter(|test| test.reason.starts_with(reason)).map(|test| test.name).collect()
 }

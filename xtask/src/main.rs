@@ -1,10 +1,15 @@
-//! Checks the rules of this repository that the compiler does not know: `cargo xtask`.
+//! `cargo xtask` checks the rules of this repository that the compiler cannot enforce, such as
+//! which crates may depend on each other and whether links in the documentation resolve.
+//!
+//! It reads the repository into memory as text, runs each check with its table of rules, and prints
+//! one line per finding:
 //!
 //! ```text
 //!  files ─▶ Tree ─▶ a check, with its table from rules.rs ─▶ findings, one in each line
 //! ```
 //!
-//! Each check is a pure function, so its test breaks the rule in a tree of a few lines.
+//! Each check is a pure function of the file tree, so it can be tested by violating its rule in a
+//! tree of a few lines.
 
 #![allow(clippy::print_stdout, reason = "the findings are the output")]
 

@@ -1,9 +1,10 @@
-//! Checks that the documentation refers to what exists: links, files, tests, metrics, an example.
+//! Checks that the links, files, tests and metrics mentioned in the documentation exist, and that
+//! the README's example is tested.
 
 use crate::rust::Line;
 use crate::tree::{File, Tree};
 
-/// The pages for newcomers, which name source files.
+/// The introductory guides, in which references to source files are checked.
 const GUIDES: [&str; 3] = ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/tour.md"];
 const LIBRARY: &str = "crates/engine/src/lib.rs";
 
@@ -12,7 +13,7 @@ pub fn check(tree: &Tree) -> Vec<String> {
     if !has_tested_example(tree) {
         findings.push(format!("README.md: the example must be the first one of {LIBRARY}"));
     }
-    // Each path is between slashes, so that a search for a part of one finds only whole names.
+    // Wrap each path in slashes, so that a substring search only matches whole path components.
     let paths: String = tree.files.iter().map(|file| format!("\n/{}/", file.path)).collect();
     for page in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
         let is_broken = |link: &&str| !paths.contains(&format!("\n/{}/", target(page, link)));
@@ -32,7 +33,8 @@ pub fn check(tree: &Tree) -> Vec<String> {
     findings
 }
 
-/// Whether the example that people copy is one that `cargo test` runs.
+/// Returns whether the README's Rust example matches the library's first doctest, which
+/// `cargo test` runs.
 fn has_tested_example(tree: &Tree) -> bool {
     let comments = tree.text(LIBRARY).lines().filter_map(|line| line.strip_prefix("//!"));
     let lines = comments.map(|line| line.strip_prefix(' ').unwrap_or(line));
@@ -41,18 +43,18 @@ fn has_tested_example(tree: &Tree) -> bool {
     blocks(&library, "\n").next() == Some(&shown)
 }
 
-/// The blocks of code with this text after their opening fence.
+/// Returns the code blocks in `page` whose opening fence is followed by `opening`.
 fn blocks<'a>(page: &'a str, opening: &str) -> impl Iterator<Item = &'a str> {
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(opening))
 }
 
-/// The links to other files, without their anchors.
+/// Returns the page's links to other files, without their anchors.
 fn links(page: &File) -> impl Iterator<Item = &str> {
     let links = page.text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
     links.filter(|link| !link.is_empty() && !link.starts_with("http"))
 }
 
-/// The path of a link from the root.
+/// Resolves a link in `page` to a path relative to the repository root.
 fn target(page: &File, link: &str) -> String {
     let mut parts: Vec<&str> = page.path.split('/').collect();
     parts.pop();
@@ -64,13 +66,15 @@ fn target(page: &File, link: &str) -> String {
     parts.join("/")
 }
 
-/// The names in backquotes that consist of lower-case letters, digits and `signs`.
+/// Returns the backquoted names in `page` that consist only of lower-case letters, digits and the
+/// characters in `signs`.
 fn quoted<'a>(page: &'a File, signs: &'a str) -> impl Iterator<Item = &'a str> {
     let fits = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit() || signs.contains(it);
     page.text.split('`').filter(move |name| name.len() > 1 && name.chars().all(fits))
 }
 
-/// Whether a test, a field or a string has the name. The source of a metric lacks its unit.
+/// Returns whether `name` occurs in the source as a function, field or string. Unit suffixes are
+/// ignored, because metrics are declared without them.
 fn is_in_source(tree: &Tree, name: &str) -> bool {
     let units = ["_total", "_seconds", "_bytes"];
     let stem = units.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(name);

@@ -1,6 +1,8 @@
-//! The lists of all checks. A crate is named by its folder in `crates`.
+//! The tables of rules that all checks use. Crates are identified by their directory name under
+//! `crates`.
 
-/// This file, which may name what the others must not.
+/// The path of this file, which is exempt from the checks for forbidden text because it has to list
+/// that text.
 pub const PATH: &str = "xtask/src/rules.rs";
 
 /// The crates and confined libraries that each crate may use, besides those for its tests. The
@@ -49,7 +51,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("sim", "engine node replication server settings testkit topology types"),
 ];
 
-/// Libraries that a crate may use only if its row above names them.
+/// Third-party libraries that a crate may use only if its entry in `DEPENDENCIES` lists them.
 pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
 
 /// Crates whose top-level modules must not import each other in a cycle. The second column names
@@ -61,14 +63,15 @@ pub const WITHOUT_CYCLES: &[(&str, Option<&str>)] = &[
     ("commands", None),
     ("node", None),
 ];
-/// Folders whose modules each have their own place in that order.
+/// Directories whose submodules are each treated as a top-level module in the check for import
+/// cycles.
 pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
 
-/// What the code below some paths must not name. Tests may.
+/// A rule that forbids non-test code under certain paths from using certain names.
 pub struct Wall {
     pub around: &'static [&'static str],
     pub except: &'static [&'static str],
-    /// Parts of code, separated by spaces.
+    /// The forbidden code fragments, separated by spaces.
     pub names: &'static str,
     pub why: &'static str,
 }
@@ -117,7 +120,8 @@ pub const WALLS: &[Wall] = &[
 
 pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
 
-/// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
+/// The allowed prefixes for the reason of an ignored test, each annotated with the step of
+/// `.ci/run` that runs those tests.
 pub const REASONS_TO_IGNORE: &[&str] = &[
     "long;",                      // long tests
     "exhaustive;",                // exhaustive crashes
@@ -126,7 +130,7 @@ pub const REASONS_TO_IGNORE: &[&str] = &[
     "needs root",                 // tests that need root
     "needs the whole machine",    // thirty nodes
     "needs a process of its own", // goals
-    // Tests with the following reasons are helpers, and need no step.
+    // Tests with the following reasons are only utilities, so no CI step needs to run them.
     "the process that the other tests start",
     "writes into the source tree",
 ];

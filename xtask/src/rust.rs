@@ -1,18 +1,19 @@
-//! Separates the code, comments, strings and tests of a Rust file. It relies on the layout of rustfmt.
+//! Splits a Rust file into code, comments, strings and test items. It assumes that the file is
+//! formatted with rustfmt.
 
 #[derive(Default)]
 pub struct Line {
     pub number: usize,
-    /// The line without its comment, and without the content of strings and characters.
+    /// The line without its comment and without the contents of string and character literals.
     pub code: String,
     pub comment: String,
-    /// The parts of strings that are in this line.
+    /// The contents of the string literals, or the parts of them, on this line.
     pub strings: Vec<String>,
     /// Whether the line belongs to an item with `#[cfg(test)]`.
     pub is_test: bool,
 }
 
-/// A string that has begun.
+/// The kind of string literal that the scanner is currently inside.
 #[derive(Clone, Copy)]
 enum Open {
     Plain,
@@ -58,7 +59,8 @@ fn split(mut rest: &str, number: usize, open: &mut Option<Open>) -> Line {
     line
 }
 
-/// Number of bytes before the first quote or slash. `str::find` is slow without optimisation.
+/// Returns the number of bytes before the first quote or slash. This is a manual loop because
+/// `str::find` is slow in unoptimised builds.
 fn plain_length(text: &[u8]) -> usize {
     let mut length = 0;
     while length < text.len() && !matches!(text[length], b'"' | b'\'' | b'/') {
@@ -67,7 +69,8 @@ fn plain_length(text: &[u8]) -> usize {
     length
 }
 
-/// The rest of a string and the text after it, if the string ends in `text`.
+/// Splits `text` at the end of the open string literal, returning the rest of its contents and the
+/// text after it. Returns `None` if the literal continues.
 fn close(string: Open, text: &str) -> Option<(&str, &str)> {
     match string {
         Open::Raw { hashes } => text.split_once(&format!("\"{}", "#".repeat(hashes))),
@@ -82,7 +85,8 @@ fn close(string: Open, text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// The text after the character literal with which `text` begins. `None` for a lifetime.
+/// Returns the text after the character literal at the start of `text`, or `None` if there is none,
+/// as with a lifetime.
 fn after_character(text: &str) -> Option<&str> {
     let mut characters = text.strip_prefix('\'')?.chars();
     if characters.next()? != '\\' {
@@ -92,7 +96,8 @@ fn after_character(text: &str) -> Option<&str> {
     Some(characters.as_str().split_once('\'')?.1)
 }
 
-/// An item ends with the first `}`, `;` or `,` that ends a line outside all its brackets.
+/// Marks the lines of `#[cfg(test)]` items. An item extends to the first line that ends in `}`, `;`
+/// or `,` with all brackets closed.
 fn mark_tests(lines: &mut [Line]) {
     let mut is_test = false;
     let mut depth = 0;
@@ -112,18 +117,18 @@ pub fn is_of_identifier(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// The identifiers and keywords of code, or the words of prose.
+/// Splits code into identifiers and keywords, or prose into words.
 pub fn identifiers(text: &str) -> impl Iterator<Item = &str> {
     text.split(|it| !is_of_identifier(it)).filter(|word| !word.is_empty())
 }
 
-/// The identifier with which `text` begins; it may be empty.
+/// Returns the identifier at the start of `text`, which may be empty.
 pub fn leading_identifier(text: &str) -> &str {
     text.split(|it| !is_of_identifier(it)).next().unwrap_or_default()
 }
 
 impl Line {
-    /// The name that follows a keyword such as `fn`.
+    /// Returns the name that follows a keyword such as `fn` on this line.
     pub fn declared(&self, keyword: &str) -> Option<&str> {
         let mut words = self.code.split(' ').skip_while(|word| *word != keyword);
         words.nth(1).map(leading_identifier)

@@ -1,4 +1,4 @@
-//! A client of a cluster that speaks the Redis protocol, or of one server that does.
+//! A client for a cluster or a single server that speaks the Redis protocol.
 //!
 //! ```text
 //!  key ─▶ slot ─▶ map ─▶ node ─▶ one connection of this client ─▶ OK
@@ -7,7 +7,8 @@
 //!                  └── CLUSTER SLOTS ◀──────┴─ gone, CLUSTERDOWN, TRYAGAIN: a new map, a pause, again
 //! ```
 //!
-//! The map is shared: of many clients that were told `MOVED` at once, one asks for a new one.
+//! All clients share the slot map, so when many of them receive `MOVED` at the same time, only one
+//! fetches a new map.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -21,23 +22,24 @@ use crate::resp::{Connection, Reply, write_request};
 use crate::tally::Tally;
 
 const SLOTS: usize = 16_384;
-/// Before what failed is tried again.
+/// Delay before a failed request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// How long a node may take to show its map.
+/// How long to wait for a node's reply to `CLUSTER SLOTS`.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Answers after which another attempt may succeed: nothing was done, and it passes.
+/// Error codes that indicate a temporary condition. The request was not executed, so it can be
+/// retried.
 const PASSING: [&[u8]; 6] =
     [b"TRYAGAIN", b"CLUSTERDOWN", b"LOADING", b"MASTERDOWN", b"READONLY", b"BUSY"];
 
-/// Whether there is a map.
+/// Whether requests are routed by hash slot or all sent to one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {
     Slots,
-    /// Everything is the first endpoint's.
+    /// All requests go to the first endpoint.
     OneNode,
 }
 
-/// A node's place in [`Shared::names`], where it stays.
+/// The index of a node in [`Shared::names`], which never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeIndex(usize);
 
@@ -46,10 +48,10 @@ struct SlotMap {
     owners: Vec<Option<NodeIndex>>,
 }
 
-/// What all clients know of the cluster.
+/// The node addresses and slot map shared by all clients.
 pub struct Shared {
     routing: Routing,
-    /// Addresses of nodes, the endpoints first.
+    /// The addresses of all known nodes, starting with the configured endpoints.
     names: RwLock<Vec<String>>,
     map: RwLock<Arc<SlotMap>>,
     refreshing: Mutex<()>,
@@ -58,7 +60,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Asks the endpoints for a map.
+    /// Creates the shared state, fetching the initial slot map from the endpoints if requests are
+    /// routed by slot.
     pub async fn discover(options: &Options, routing: Routing) -> Result<Arc<Shared>, String> {
         let owner = (routing == Routing::OneNode).then_some(NodeIndex(0));
         let shared = Arc::new(Shared {
@@ -95,14 +98,14 @@ impl Shared {
         }))
     }
 
-    /// Gets a new map, unless somebody has since the one of this version.
+    /// Fetches a new slot map, unless another client has already fetched one newer than `version`.
     async fn refresh(&self, version: u64) {
         let _one_at_a_time = self.refreshing.lock().await;
         if self.routing == Routing::OneNode || self.map().version > version {
             return;
         }
         let names = self.names.read().unwrap_or_else(PoisonError::into_inner).clone();
-        // Not always the same first: it may be the one that is cut off.
+        // Rotate the node that is asked first, because any one of them may be partitioned.
         let first = version as usize % names.len();
         for name in names.iter().cycle().skip(first).take(names.len()) {
             let asked = tokio::time::timeout(MAP_TIMEOUT, self.ask(name)).await;
@@ -123,7 +126,8 @@ impl Shared {
         owners.ok_or_else(|| std::io::ErrorKind::InvalidData.into())
     }
 
-    /// Who owns which slot, from the answer to `CLUSTER SLOTS`; none if it says nothing of any.
+    /// Parses a `CLUSTER SLOTS` reply into the owner of each slot. Returns `None` if it is
+    /// malformed or assigns no slots.
     fn owners(&self, reply: &Reply<'_>, asked: &str) -> Option<Vec<Option<NodeIndex>>> {
         let Reply::Array(entries) = reply else { return None };
         let mut owners = vec![None; SLOTS];
@@ -137,7 +141,7 @@ impl Shared {
             let [Reply::Bulk(host), Reply::Integer(port), ..] = master.as_slice() else {
                 return None;
             };
-            // A node that does not know its host means the one it was asked under.
+            // An empty host name refers to the host that the request was sent to.
             let host = host.filter(|host| !host.is_empty()).map(String::from_utf8_lossy);
             let asked_host = || asked.rsplit_once(':').map_or(asked, |(host, _)| host).into();
             let node = self.index_of(&format!("{}:{port}", host.unwrap_or_else(asked_host)));
@@ -148,13 +152,13 @@ impl Shared {
     }
 }
 
-/// What came of one request.
+/// The outcome of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answered {
     Done,
     Missing,
     Moved(String),
-    /// Nothing was done, for now.
+    /// The request was rejected with a temporary error and was not executed.
     Refused(String),
     Failed(String),
 }
@@ -177,21 +181,21 @@ pub fn answered(reply: &Reply<'_>) -> Answered {
 pub struct WireClient {
     shared: Arc<Shared>,
     map: Arc<SlotMap>,
-    /// Whose connections it uses; none if it has its own.
+    /// The pool of shared connections to use, or `None` if this client has its own connections.
     lines: Option<Arc<Lines>>,
-    /// By [`NodeIndex`].
+    /// The connection to each node, indexed by [`NodeIndex`].
     connections: Vec<Option<Contact>>,
     out: Vec<u8>,
 }
 
-/// How a client reaches a node.
+/// A client's connection to a node, either dedicated or shared with other clients.
 enum Contact {
     Own(Connection),
     Shared(Line),
 }
 
 impl Contact {
-    /// Whether it is of use, as far as can be told without asking.
+    /// Returns whether the connection still appears usable, without sending a request.
     fn is_open(&self) -> bool {
         match self {
             Contact::Own(connection) => !connection.has_ended(),
@@ -199,7 +203,8 @@ impl Contact {
         }
     }
 
-    /// Sends `requests` and notes each answer; an error if not all came.
+    /// Sends `requests` and appends each outcome to `answers`. Fails if fewer than `count` replies
+    /// arrive.
     async fn exchange(
         &mut self,
         requests: &[u8],
@@ -221,18 +226,20 @@ impl Contact {
     }
 }
 
-/// What is left of a batch.
+/// The requests of a batch that have not succeeded yet.
 struct Rest {
-    /// Which requests, and to whom besides what the map says.
+    /// The index of each pending request, and the node that it was redirected to, which overrides
+    /// the slot map.
     pending: Vec<(usize, Option<NodeIndex>)>,
     /// Why the last attempt did not succeed.
     why: String,
-    /// Whether to wait before the next.
+    /// Whether to pause before the next attempt.
     pause: bool,
 }
 
 impl WireClient {
-    /// A client with connections of its own, or with those of `lines`.
+    /// Creates a client that uses the shared connections in `lines`, or its own if `lines` is
+    /// `None`.
     pub fn new(shared: Arc<Shared>, lines: Option<Arc<Lines>>) -> WireClient {
         let map = shared.map();
         WireClient { shared, map, lines, connections: Vec::new(), out: Vec::new() }
@@ -250,7 +257,8 @@ impl WireClient {
         })
     }
 
-    /// Sends these requests to a node and notes each answer; an error if not all came.
+    /// Sends the requests at the indexes `which` to `node` and appends each outcome to `answers`.
+    /// Fails if any reply is missing.
     async fn exchange(
         &mut self,
         node: NodeIndex,
@@ -268,7 +276,8 @@ impl WireClient {
                 None => write_request(&mut self.out, &[b"GET", &request.key]),
             }
         }
-        // Taken out: if this fails or is given up, it is of no more use.
+        // Take the connection out of the cache, because it must not be reused if this exchange
+        // fails or is cancelled.
         let kept = self.connections[node.0].take().filter(Contact::is_open);
         let mut contact = match kept {
             Some(contact) => contact,
@@ -279,9 +288,9 @@ impl WireClient {
         Ok(())
     }
 
-    /// One attempt at what is left; says how many succeeded.
+    /// Sends each pending request once and returns how many succeeded.
     async fn attempt(&mut self, batch: &[Request], rest: &mut Rest, tally: &mut Tally) -> usize {
-        // Few nodes, and mostly one.
+        // A vector suffices for grouping by node, because a batch usually goes to just one.
         let mut targets: Vec<(Option<NodeIndex>, Vec<usize>)> = Vec::with_capacity(1);
         for (index, named) in std::mem::take(&mut rest.pending) {
             let node = named.or_else(|| self.owner(&batch[index].key));
@@ -360,7 +369,8 @@ impl Client for WireClient {
         let mut rest = Rest { pending, why: String::new(), pause: false };
         let mut done = 0;
         for attempt in 0_u32.. {
-            // Two nodes that each name the other are not asked in haste.
+            // Also pause after a few attempts, to avoid a busy loop if two nodes redirect to each
+            // other.
             if std::mem::take(&mut rest.pause) || attempt > 2 {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -383,7 +393,8 @@ impl Client for WireClient {
     }
 }
 
-/// The slot of a key without braces, which ours are.
+/// Returns the hash slot of `key`. Hash tags are not handled, because the benchmark's keys contain
+/// no braces.
 fn slot_of(key: &[u8]) -> usize {
     static CRC: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
     usize::from(CRC.checksum(key)) % SLOTS

@@ -1,13 +1,14 @@
-//! Keys and values.
+//! Generates the keys and values of the benchmark.
 //!
-//! A key is `key:` and its number, with zeros in front, so that a fill and a draw name the same keys. Values
-//! are windows of a block of random bytes: they cannot be compressed, and cost nothing to make.
+//! A key is `key:` followed by its zero-padded number, so that the initial fill and later random
+//! requests use the same keys. Values are slices of a block of random bytes, which makes them
+//! incompressible and cheap to generate.
 
 use std::sync::Arc;
 
 use fastrand::Rng;
 
-/// Makes keys of one size.
+/// Generates keys of a fixed size.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
     pub size: usize,
@@ -21,7 +22,7 @@ impl Keys {
 
 const BLOCK: usize = 1 << 16;
 
-/// Makes values of one size.
+/// Generates random values of a fixed size.
 #[derive(Clone, Debug)]
 pub struct Values {
     block: Arc<[u8]>,

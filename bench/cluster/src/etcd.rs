@@ -1,7 +1,7 @@
-//! A client of etcd: puts and linearizable gets, over channels of its own or of several.
+//! An etcd client that issues puts and linearizable gets over dedicated or shared gRPC channels.
 //!
-//! Clients begin at different endpoints, and go on to the next when a call fails. Whether a
-//! call that failed was carried out is not known, so all of them count as lost.
+//! Clients start at different endpoints and move to the next one when a call fails. It is unknown
+//! whether a failed call was executed, so every retried attempt counts as lost.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ use crate::tally::Tally;
 use proto::kv_client::KvClient;
 use proto::{PutRequest, RangeRequest};
 
-/// What `build.rs` makes of `proto/etcd.proto`.
+/// The code that `build.rs` generates from `proto/etcd.proto`.
 #[allow(clippy::all, reason = "it is generated")]
 mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// Before a call that failed is tried again.
+/// Delay before a failed call is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
@@ -32,14 +32,14 @@ pub struct EtcdClient {
     retry_timeout: Duration,
 }
 
-/// What came of a call.
+/// The outcome of a successful etcd call.
 enum Called {
     Done,
     Missing,
 }
 
 impl EtcdClient {
-    /// A client with a channel to each endpoint; none is open before it is needed.
+    /// Creates a client with a lazily connected channel to each endpoint.
     pub fn new(options: &Options) -> Result<EtcdClient, String> {
         let channel = |endpoint: &String| {
             let uri = format!("http://{endpoint}");
@@ -54,7 +54,8 @@ impl EtcdClient {
         Ok(EtcdClient { channels, current: 0, timeout, retry_timeout })
     }
 
-    /// Another client with the same channels, which begins at endpoint `number`, modulo how many there are.
+    /// Returns a client that shares this one's channels and starts at endpoint `number`, modulo the
+    /// number of endpoints.
     pub fn beginning_at(&self, number: usize) -> EtcdClient {
         EtcdClient { current: number % self.channels.len(), ..self.clone() }
     }
@@ -79,7 +80,7 @@ impl EtcdClient {
         in_time.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
     }
 
-    /// Whether the call succeeded at last.
+    /// Sends a request, retrying temporary failures, and returns whether it eventually succeeded.
     async fn persist(&mut self, request: &Request, tally: &mut Tally) -> bool {
         let begun = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! One connection for many clients of a program, as most libraries have it.
+//! Multiplexes many clients over one connection, as most Redis client libraries do.
 //!
 //! ```text
 //!  client ─┐            ┌ what waits, in one write ─▶ ═══ connection ═══▶ node
@@ -14,24 +14,25 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use crate::cluster::{Answered, answered};
 use crate::resp::Connection;
 
-/// Requests that are written at once.
+/// Maximum number of queued batches to receive from the channel in one call.
 const TOGETHER: usize = 256;
 
-/// A client's batch.
+/// A client's batch of encoded requests, queued for sending.
 struct Asked {
     requests: Vec<u8>,
     waiting: Waiting,
 }
 
-/// Who waits for the next replies.
+/// A client that is waiting for `count` replies, and the replies received so far.
 struct Waiting {
     count: usize,
     answers: Vec<Answered>,
     done: oneshot::Sender<Vec<Answered>>,
 }
 
-/// A connection that clients share. It ends with the last of them, when anything fails on it, and when somebody
-/// has given up waiting: it may be the line that is dead.
+/// A connection shared by several clients. It closes when the last handle is dropped, on any error,
+/// or when a client stops waiting for its replies, because that may mean that the connection is
+/// dead.
 #[derive(Clone)]
 pub struct Line(mpsc::UnboundedSender<Asked>);
 
@@ -42,7 +43,7 @@ impl Line {
         Ok(Line(sender))
     }
 
-    /// Sends these requests and waits for as many replies.
+    /// Sends the encoded `requests` and waits for `count` replies.
     pub async fn exchange(&self, requests: Vec<u8>, count: usize) -> io::Result<Vec<Answered>> {
         let gone = || io::Error::from(io::ErrorKind::ConnectionReset);
         let (done, replies) = oneshot::channel();
@@ -52,7 +53,7 @@ impl Line {
     }
 }
 
-/// Ends with the connection; whoever waits then learns it.
+/// Drives a shared connection until it closes, at which point all waiting clients get an error.
 async fn serve(mut connection: Connection, mut asked: mpsc::UnboundedReceiver<Asked>) {
     let mut queue: VecDeque<Waiting> = VecDeque::new();
     let mut together = Vec::new();
@@ -72,7 +73,7 @@ async fn serve(mut connection: Connection, mut asked: mpsc::UnboundedReceiver<As
                 if first.answers.len() == first.count
                     && let Some(Waiting { answers, done, .. }) = queue.pop_front()
                 {
-                    // Whoever asked may have given up just now.
+                    // Ignore send errors, because the client may have just timed out.
                     let _ = done.send(answers);
                 }
             }
@@ -80,7 +81,8 @@ async fn serve(mut connection: Connection, mut asked: mpsc::UnboundedReceiver<As
                 if count == 0 {
                     return;
                 }
-                // Others that were answered at the same moment are about to ask, too.
+                // Yield so that other clients that just received replies can add their next
+                // requests to this write.
                 tokio::task::yield_now().await;
                 while let Ok(more) = asked.try_recv() {
                     together.push(more);
@@ -99,12 +101,13 @@ async fn serve(mut connection: Connection, mut asked: mpsc::UnboundedReceiver<As
     }
 }
 
-/// The lines of clients that share them, by address.
+/// A pool of shared connections, keyed by node address.
 #[derive(Default)]
 pub struct Lines(Mutex<HashMap<String, Line>>);
 
 impl Lines {
-    /// The line to this address; another one if the last is of no more use.
+    /// Returns the shared connection to `address`, opening a new one if there is none or it has
+    /// closed.
     pub async fn to(&self, address: &str) -> io::Result<Line> {
         let mut lines = self.0.lock().await;
         if let Some(line) = lines.get(address).filter(|line| !line.0.is_closed()) {

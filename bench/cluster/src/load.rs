@@ -1,4 +1,4 @@
-//! Clients that ask and wait, until the time is over.
+//! Runs closed-loop clients for the configured duration and builds the report.
 
 use std::future::Future;
 use std::io::Read;
@@ -17,33 +17,34 @@ use crate::options::{Options, Peer, Work};
 use crate::tally::{Successes, Tally};
 use crate::usage::Usage;
 
-/// How often it looks whether it was asked to end.
+/// Interval at which the main task checks whether the run should stop.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// One request.
+/// A request to get or set one key.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub key: Vec<u8>,
-    /// To be set; none for a get.
+    /// The value to set, or `None` for a get.
     pub value: Option<Vec<u8>>,
 }
 
-/// Somebody who asks a cluster, with one batch under way.
+/// A benchmark client, which has one batch of requests in flight at a time.
 pub trait Client: Send + 'static {
-    /// Has all of them done, trying again what failed; says how many succeeded, and notes the rest.
+    /// Executes `batch`, retrying failed requests. Returns how many succeeded and records the
+    /// failures in `tally`.
     fn carry_out(
         &mut self,
         batch: &[Request],
         tally: &mut Tally,
     ) -> impl Future<Output = usize> + Send;
 
-    /// Whether two keys may be asked for in one batch.
+    /// Returns whether requests for the two keys may be sent in the same batch.
     fn together(&self, _one: &[u8], _other: &[u8]) -> bool {
         true
     }
 }
 
-/// What is printed.
+/// The results of a run, which are printed as JSON.
 #[derive(Debug, Serialize)]
 pub struct Report {
     peer: String,
@@ -65,25 +66,26 @@ pub struct Report {
     lost: u64,
     missing: u64,
     client_cpu_seconds: Option<f64>,
-    /// In the order of `--pid`; null for a process that was not there at both ends.
+    /// The resource usage of each process given with `--pid`, in order. An entry is null if the
+    /// process was missing at the start or end of the run.
     servers: Vec<Option<Usage>>,
-    /// When the part that counts began, in ms since 1970.
+    /// The start of the measured period, in Unix milliseconds.
     began_unix_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     timeline: Option<Vec<u64>>,
 }
 
-/// What all clients of a run share.
+/// The schedule and state shared by all clients of a run.
 struct Plan {
     options: Options,
-    /// When what is done begins to count.
+    /// The time at which the warm-up ends and measurement starts.
     counts: Instant,
-    /// When it ends at the latest.
+    /// The scheduled end of the run.
     end: Instant,
-    /// When it was asked to end.
+    /// The time at which an early stop was requested, if it was.
     stopped: OnceLock<Instant>,
     successes: Successes,
-    /// The next key of a fill.
+    /// The number of the next key to write in the fill workload.
     next: AtomicU64,
     keys: Keys,
     values: Values,
@@ -96,7 +98,7 @@ pub async fn run(options: &Options) -> Result<Report, String> {
             let connections = options.connections();
             let connected: Vec<_> =
                 (0..connections).map(|_| EtcdClient::new(options)).collect::<Result<_, _>>()?;
-            // Those who share channels do not all begin at the same endpoint.
+            // Spread the clients that share channels across different starting endpoints.
             let clients = (0..options.clients).map(|number| {
                 connected[number % connections].beginning_at(number + number / connections)
             });
@@ -140,15 +142,15 @@ impl Plan {
         self.stopped.get().is_some() || Instant::now() >= self.end
     }
 
-    /// When it ended, or will.
+    /// Returns the end of the measured period, taking an early stop into account.
     fn ended(&self) -> Instant {
         self.stopped.get().map_or(self.end, |stopped| (*stopped).clamp(self.counts, self.end))
     }
 
-    /// Has the standard input say when to end.
+    /// Arranges for the run to stop when standard input is closed.
     fn listen(self: &Arc<Self>) {
         let plan = Arc::clone(self);
-        // Not a task of the runtime, which would wait for it at the end.
+        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
         std::thread::spawn(move || {
             let mut bytes = [0; 64];
             while std::io::stdin().read(&mut bytes).is_ok_and(|count| count > 0) {}
@@ -156,7 +158,7 @@ impl Plan {
         });
     }
 
-    /// The next batch of a client; none when all is done.
+    /// Returns the client's next batch, or `None` once the run is over.
     fn batch(&self, client: &impl Client, random: &mut Rng) -> Option<Vec<Request>> {
         if self.is_over() {
             return None;
@@ -174,7 +176,7 @@ impl Plan {
             let key = self.keys.key(random.u64(..self.options.keys));
             tries += 1;
             let fits = |first: &Request| client.together(&first.key, &key);
-            // A node that owns next to nothing must not keep a client drawing forever.
+            // Limit the attempts to find keys on the same node, which may own very few slots.
             if batch.first().is_none_or(fits) || tries > 100 * self.options.pipeline {
                 batch.push(self.request(key, random));
             }
@@ -187,13 +189,13 @@ impl Plan {
         Request { key, value }
     }
 
-    /// One client's part.
+    /// Runs one client until the end of the run and returns its statistics.
     async fn work<C: Client>(self: Arc<Self>, mut client: C, seed: u64) -> Tally {
         let mut random = Rng::with_seed(seed);
         let mut counted = Tally::default();
         let mut warming = Tally::default();
         let interval = self.options.interval();
-        // Not all at once.
+        // Stagger the clients so that they do not all send at the same time.
         let mut due = Instant::now() + interval.unwrap_or_default().mul_f64(random.f64());
         while let Some(batch) = self.batch(&client, &mut random) {
             if let Some(interval) = interval {
@@ -213,7 +215,7 @@ impl Plan {
     }
 }
 
-/// What the given processes, and this one, have used so far.
+/// Returns the resources used so far by the monitored servers and by this process.
 fn usages(options: &Options) -> (Vec<Option<Usage>>, Option<Usage>) {
     let servers = options.pids.iter().map(|&pid| Usage::of(pid)).collect();
     (servers, Usage::of(std::process::id()))
@@ -235,7 +237,7 @@ async fn drive<C: Client>(plan: &Arc<Plan>, clients: Vec<C>) -> Result<Report, S
         let left = plan.end.saturating_duration_since(Instant::now());
         tokio::time::sleep(left.min(LOOK)).await;
     }
-    // Before what is still under way, which does not count.
+    // Sample resource usage before waiting for the requests still in flight, which are not counted.
     let at_end = (!is_fill).then(|| usages(&plan.options));
     let mut tally = Tally::default();
     for task in tasks {

@@ -1,4 +1,5 @@
-//! One client program for clusters of aryavarth, Redis and etcd, so that they can be compared.
+//! A load generator for Aryavarth, Redis and etcd clusters, so that all three can be measured with
+//! the same client.
 //!
 //! ```text
 //!  options ─▶ N clients, each: draw a batch ─▶ send it ─▶ wait for all of it ─▶ note the time ─┐
@@ -7,12 +8,13 @@
 //!  when the time is over ─▶ the clients' tallies, added up ─▶ one line of JSON
 //! ```
 //!
-//! The loop is closed: a client has one batch under way, so the number of clients is the concurrency. A
-//! batch is tried again until it succeeds or the retry timeout has passed, and its latency is that of all
-//! attempts together: what a user would have waited.
+//! The load is closed-loop: each client has one batch in flight, so the number of clients is the
+//! concurrency. A batch is retried until it succeeds or the retry timeout expires. Its latency
+//! covers all attempts, because that is how long a user would have waited.
 //!
-//! Reading order: `options`, `load`; `cluster` (over `resp` and `line`) and `etcd` are the two kinds of clients; `tally`
-//! and `usage` are what is reported.
+//! Start reading at `options` and `load`. The two kinds of client are `cluster`, which speaks the
+//! Redis protocol over dedicated or shared connections, and `etcd`. The `tally` and `usage` modules
+//! collect the reported statistics.
 
 mod cluster;
 mod data;
@@ -52,7 +54,7 @@ fn run(options: &Options) -> Result<String, String> {
         .build()
         .map_err(|error| format!("no runtime: {error}"))?;
     let report = runtime.block_on(load::run(options))?;
-    // Streams that wait for a server that is gone need not be waited for.
+    // Do not wait for streams that are still blocked on a server that has gone away.
     runtime.shutdown_background();
     serde_json::to_string(&report).map_err(|error| error.to_string())
 }

@@ -1,93 +1,94 @@
-//! What to do, from the command line.
+//! The command-line options of the cluster benchmark.
 
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
-/// Who is asked.
+/// The kind of system to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Peer {
-    /// A cluster that speaks the Redis protocol and says `MOVED`.
+    /// A cluster that speaks the Redis protocol and redirects with `MOVED`.
     Cluster,
-    /// One server that speaks the Redis protocol.
+    /// A single server that speaks the Redis protocol.
     Redis,
-    /// etcd, version 3 of its interface.
+    /// An etcd cluster, using the v3 API.
     Etcd,
 }
 
-/// What is asked.
+/// The workload to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Work {
-    /// Sets keys drawn at random.
+    /// Set randomly chosen keys.
     Put,
-    /// Gets keys drawn at random.
+    /// Get randomly chosen keys.
     Get,
-    /// Sets every key once, in order, and ends.
+    /// Set every key once, in order, and then exit.
     Fill,
 }
 
-/// Puts load on a cluster and prints what came of it as one line of JSON.
+/// Generate load on a cluster and print the results as one line of JSON.
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
     #[arg(long, value_enum)]
     pub peer: Peer,
     #[arg(long, value_enum)]
     pub work: Work,
-    /// HOST:PORT, one or more.
+    /// Comma-separated list of server addresses, each as HOST:PORT.
     #[arg(long, value_delimiter = ',', required = true)]
     pub endpoints: Vec<String>,
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
-    /// Connections that the clients share, to each node that they need [default: one for each client]
+    /// Number of connections to each node, shared among the clients [default: one per client]
     #[arg(long)]
     pub connections: Option<usize>,
-    /// Requests of a client that are sent together. They go to one node of a cluster.
+    /// Number of requests in each pipelined batch. In a cluster, a batch goes to a single node.
     #[arg(long, default_value_t = 1)]
     pub pipeline: usize,
-    /// Batches that all clients together begin in a second; who is late catches up [default: each client begins the next
-    /// one when it has the answers]
+    /// Total batches per second across all clients; a client that falls behind catches up [default:
+    /// send each batch as soon as the previous one completes]
     #[arg(long)]
     pub rate: Option<f64>,
-    /// Keys that may be asked for.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     pub keys: u64,
-    /// Bytes of a key: 16 to 32.
+    /// Key size in bytes, from 16 to 32.
     #[arg(long, default_value_t = 24)]
     pub key_size: usize,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 128)]
     pub value_size: usize,
-    /// Seconds that count. A fill ends when all is set, and fails if that takes longer.
+    /// Duration of the measurement in seconds. A fill stops once all keys are set, and fails if it
+    /// takes longer.
     #[arg(long, default_value_t = 10.0)]
     pub seconds: f64,
-    /// Seconds before, which do not count.
+    /// Duration of the unmeasured warm-up in seconds.
     #[arg(long, default_value_t = 0.0)]
     pub warm_up: f64,
-    /// End as soon as the standard input does, if that is before the time is over.
+    /// Stop early when standard input is closed.
     #[arg(long)]
     pub until_eof: bool,
-    /// Milliseconds until an attempt counts as failed.
+    /// Timeout for a single attempt, in milliseconds.
     #[arg(long, default_value_t = 3_000)]
     pub timeout: u64,
-    /// Milliseconds until a request that fails is given up, and counts as an error.
+    /// Milliseconds after which a failing request is no longer retried and counts as an error.
     #[arg(long, default_value_t = 15_000)]
     pub retry_timeout: u64,
-    /// Threads of this program.
+    /// Number of worker threads in the load generator.
     #[arg(long, default_value_t = 2)]
     pub threads: usize,
-    /// Processes whose use of the machine is reported.
+    /// IDs of the processes whose CPU time and disk writes are reported.
     #[arg(long = "pid", value_delimiter = ',')]
     pub pids: Vec<u32>,
-    /// Add the number of successes in each interval of so many milliseconds.
+    /// Also report the number of successful requests in each interval of this many milliseconds.
     #[arg(long)]
     pub timeline: Option<u64>,
-    /// Where the random numbers begin.
+    /// Seed for the random number generator.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 
 impl Options {
-    /// What can't be, or can't be meant.
+    /// Validates the options, rejecting impossible or implausible values.
     pub fn check(&self) -> Result<(), String> {
         let rules = [
             (self.clients > 0, "there must be a client"),
@@ -119,7 +120,7 @@ impl Options {
         self.connections.unwrap_or(self.clients)
     }
 
-    /// Between two batches of a client, if they have a rate.
+    /// Returns the interval between one client's batches, if a rate is set.
     pub fn interval(&self) -> Option<Duration> {
         self.rate.map(|rate| Duration::from_secs_f64(self.clients as f64 / rate))
     }

@@ -1,4 +1,4 @@
-//! As much of the Redis protocol as a client of strings needs, over one connection.
+//! A minimal Redis protocol client, sufficient for getting and setting strings over one connection.
 //!
 //! ```text
 //!  out   *3 $3 SET $24 key:… $128 …  *3 $3 SET …        all of a batch in one write
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The most that an answer's arrays nest.
+/// Maximum nesting depth of arrays in a reply.
 const DEPTH: usize = 8;
 
-/// An answer.
+/// A parsed reply that borrows from the input buffer.
 #[derive(Debug, PartialEq)]
 pub enum Reply<'b> {
     Simple(&'b [u8]),
@@ -24,7 +24,7 @@ pub enum Reply<'b> {
     Array(Vec<Reply<'b>>),
 }
 
-/// Adds a request to `out`.
+/// Encodes a command as a RESP array and appends it to `out`.
 pub fn write_request(out: &mut Vec<u8>, words: &[&[u8]]) {
     // Writing to a vector does not fail.
     let _ = write!(out, "*{}\r\n", words.len());
@@ -35,10 +35,11 @@ pub fn write_request(out: &mut Vec<u8>, words: &[&[u8]]) {
     }
 }
 
-/// The first reply in `bytes` and its length; none while it is not complete.
+/// Parses the first reply in `bytes` and returns it with its encoded length, or `None` if it is
+/// incomplete.
 ///
 /// # Errors
-/// If it is not of the protocol.
+/// Fails if the bytes are not valid RESP.
 pub fn parse(bytes: &[u8]) -> io::Result<Option<(Reply<'_>, usize)>> {
     parse_nested(bytes, DEPTH)
 }
@@ -86,15 +87,17 @@ fn malformed(line: &[u8]) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// A connection that rested for longer may have been closed meanwhile, as by a node that was restarted.
+/// A connection idle for longer than this is checked before reuse, because the node may have closed
+/// it, for example in a restart.
 const RESTED: Duration = Duration::from_millis(20);
 
-/// A connection. One on which anything failed is of no more use: its replies have lost their order.
+/// A connection to one server. It must be discarded after any error, because replies can no longer
+/// be matched to requests.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     input: Vec<u8>,
-    /// How much of the input was taken.
+    /// Number of bytes of `input` that have already been parsed.
     taken: usize,
     used: Instant,
 }
@@ -111,7 +114,8 @@ impl Connection {
         })
     }
 
-    /// Whether the other side has closed it while it rested. What is sent there has no answer.
+    /// Returns whether the server closed the connection while it was idle, in which case a request
+    /// would get no reply.
     pub fn has_ended(&self) -> bool {
         let rested = self.used.elapsed() > RESTED;
         let unasked = || self.stream.try_read(&mut [0]).map_err(|error| error.kind());
@@ -123,7 +127,7 @@ impl Connection {
         self.stream.write_all(requests).await
     }
 
-    /// Waits for the next reply and lets `take` see it.
+    /// Waits for the next reply and passes it to `take`.
     pub async fn receive<T>(&mut self, take: impl FnOnce(&Reply<'_>) -> T) -> io::Result<T> {
         loop {
             if let Some((reply, length)) = parse(&self.input[self.taken..])? {

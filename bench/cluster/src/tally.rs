@@ -1,4 +1,5 @@
-//! What happened: latencies, failures, and when there was a success.
+//! The statistics of a run: a latency histogram, failure counts, and a timeline of successful
+//! requests.
 //!
 //! ```text
 //!  latency in µs      0 1 2 … 63 │ 64 65 … 127 │ 128 130 … 254 │ 256 260 …     64 steps each time it doubles
@@ -12,7 +13,7 @@ const STEPS: usize = 64;
 const BITS: u32 = STEPS.trailing_zeros();
 const BUCKETS: usize = STEPS * (64 - BITS as usize + 1);
 
-/// Times, each to within 1.6 %.
+/// A histogram of latencies with a precision of 1.6 %.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     buckets: Vec<u64>,
@@ -34,7 +35,7 @@ fn bucket(micros: u64) -> usize {
     STEPS * (shift as usize + 1) + (micros >> shift) as usize - STEPS
 }
 
-/// The greatest of a bucket.
+/// Returns the largest latency, in microseconds, that falls into `bucket`.
 fn top(bucket: usize) -> u64 {
     if bucket < STEPS {
         return bucket as u64;
@@ -65,7 +66,7 @@ impl Latencies {
         self.max.as_secs_f64() * 1e3
     }
 
-    /// What this part of them did not exceed, in ms; 0 if there are none.
+    /// Returns the latency in milliseconds at the quantile `part`, or 0 if the histogram is empty.
     pub fn quantile_ms(&self, part: f64) -> f64 {
         let rank = ((self.count as f64 * part).ceil() as u64).max(1);
         let mut seen = 0;
@@ -77,21 +78,21 @@ impl Latencies {
     }
 }
 
-/// What came of one client's requests.
+/// The latencies and failure counts of one client's requests.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     pub latencies: Latencies,
-    /// Answers that named another node.
+    /// Number of replies that redirected to another node.
     pub redirects: u64,
-    /// Attempts that were refused, or not sent: nothing was done.
+    /// Number of attempts that were rejected or never sent, and so were definitely not executed.
     pub refused: u64,
-    /// Attempts without an answer: whether they were done is not known.
+    /// Number of attempts that got no reply, and so may or may not have been executed.
     pub lost: u64,
-    /// Requests that were given up, or refused for good.
+    /// Number of requests that ran out of retries or failed with a permanent error.
     pub errors: u64,
-    /// Gets that found nothing.
+    /// Number of gets for which the key did not exist.
     pub missing: u64,
-    /// The first error.
+    /// The message of the first error, if any.
     pub first_error: Option<String>,
 }
 
@@ -112,7 +113,7 @@ impl Tally {
     }
 }
 
-/// Successes of all clients, by the millisecond.
+/// The number of successful requests in each millisecond of a run, across all clients.
 #[derive(Debug)]
 pub struct Successes {
     begun: Instant,
@@ -120,7 +121,8 @@ pub struct Successes {
 }
 
 impl Successes {
-    /// For a run of at most this length. What comes later counts as at its end.
+    /// Creates counters for a run of at most `length`. Later successes are counted in the last
+    /// millisecond.
     pub fn new(begun: Instant, length: Duration) -> Successes {
         let count = length.as_millis() as usize + 1;
         Successes { begun, by_ms: (0..count).map(|_| AtomicU32::new(0)).collect() }
@@ -136,7 +138,7 @@ impl Successes {
         counts.map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// The longest time without a success before `end`, in ms.
+    /// Returns the longest period before `end` without a successful request, in milliseconds.
     pub fn longest_gap(&self, end: Duration) -> u64 {
         let mut longest = 0;
         let mut gap = 0;
@@ -147,7 +149,8 @@ impl Successes {
         longest
     }
 
-    /// The successes before `end`, in intervals of so many ms; the last may be shorter.
+    /// Returns the number of successes in each `interval` milliseconds before `end`. The last
+    /// interval may be shorter.
     pub fn timeline(&self, end: Duration, interval: u64) -> Vec<u64> {
         let counts: Vec<_> = self.until(end).map(u64::from).collect();
         counts.chunks(interval as usize).map(|chunk| chunk.iter().sum()).collect()

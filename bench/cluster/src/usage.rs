@@ -1,4 +1,4 @@
-//! What processes used of the machine, from `/proc`.
+//! Reads the CPU time and disk writes of processes from `/proc`.
 
 use std::path::Path;
 
@@ -7,17 +7,17 @@ use serde::Serialize;
 /// The kernel counts CPU time in hundredths of a second (`USER_HZ`, on every Linux).
 const TICKS: f64 = 100.0;
 
-/// What a process has used since it began.
+/// The resources that a process has used since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Usage {
-    /// Of all threads, in the process and in the kernel.
+    /// User and system CPU time of all threads, in seconds.
     pub cpu_seconds: f64,
-    /// Handed to disks.
+    /// Number of bytes that the process has sent to storage.
     pub write_bytes: u64,
 }
 
 impl Usage {
-    /// None if there is no such process, or it is not ours to look at.
+    /// Reads the usage of process `pid`. Returns `None` if it does not exist or access is denied.
     pub fn of(pid: u32) -> Option<Usage> {
         let directory = Path::new("/proc").join(pid.to_string());
         let stat = std::fs::read_to_string(directory.join("stat")).ok()?;
@@ -33,7 +33,8 @@ impl Usage {
     }
 }
 
-/// The program's name, in parentheses, may have spaces and parentheses of its own.
+/// Parses the CPU time from a process's `stat` file. Fields are counted from the last `)`, because
+/// the program name may itself contain spaces and parentheses.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut times = fields.split_whitespace().skip(11);

@@ -1,4 +1,4 @@
-//! The store of this repository.
+//! The benchmark adapter for Aryavarth's own storage engine.
 
 use std::path::Path;
 

@@ -1,6 +1,7 @@
-//! fjall: a log-structured merge tree in Rust.
+//! The benchmark adapter for fjall, a log-structured merge tree written in Rust.
 //!
-//! Transactions have one writer at a time, so they track no reads. Other operations bypass them.
+//! Transactions use the single-writer mode, so they do not need to track reads. All other
+//! operations bypass the transaction layer.
 
 use std::path::Path;
 

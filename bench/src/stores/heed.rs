@@ -1,4 +1,5 @@
-//! LMDB through heed: a memory-mapped copy-on-write B-tree in C, one writer at a time.
+//! The benchmark adapter for LMDB, accessed through heed. LMDB is a memory-mapped, single-writer,
+//! copy-on-write B-tree written in C.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -10,7 +11,8 @@ use super::scan::visit_all;
 use super::{Direction, Durability, Options, Pair, Store, Visitor};
 use crate::Result;
 
-/// Address space, not memory: the file grows as it is filled.
+/// Size of LMDB's memory map in bytes. This only reserves address space, and the file grows as it
+/// fills.
 const MAP_SIZE: usize = 1 << 38;
 
 struct Lmdb {
@@ -18,12 +20,14 @@ struct Lmdb {
     db: Database<Bytes, Bytes>,
 }
 
-/// Opens or creates an environment. The cache is the page cache, so its size is not ours to set.
+/// Opens or creates an LMDB environment. The cache size option is ignored, because LMDB relies on
+/// the page cache.
 pub fn open(dir: &Path, options: Options) -> Result<Box<dyn Store>> {
     let mut open = EnvOpenOptions::new();
     open.map_size(MAP_SIZE).max_readers(256);
     if options.durability == Durability::Os {
-        // SAFETY: without syncs a power cut may corrupt the file, which lives for one measurement.
+        // SAFETY: with `NO_SYNC`, a power failure may corrupt the file. That is acceptable because
+        // the file is only used for one measurement.
         unsafe { open.flags(EnvFlags::NO_SYNC) };
     }
     // SAFETY: the scratch directory belongs to this process; no other process changes the file.

@@ -1,28 +1,30 @@
-//! The stores, behind one small trait.
+//! Adapters that give all benchmarked stores a common interface.
 //!
 //! # What each durability setting survives
 //!
 //! | store | [`Durability::Os`] | survives | [`Durability::Always`] |
 //! |---|---|---|---|
-//! | aryavarth | `Durability::Os`: written to the log's file | kill of the process | `Durability::Always` |
-//! | rocksdb | WAL on, `sync = false` | kill of the process | `sync = true` (group commit) |
-//! | fjall | default: journal flushed to the OS | kill of the process | `persist(SyncData)` after each set |
-//! | redb | `Durability::None`, one transaction a set | **nothing** before the next durable commit | `Immediate` |
-//! | lmdb | `MDB_NOSYNC`, no `WRITEMAP`, one transaction a set | kill of the process; a power cut can **corrupt** the file | default (`fdatasync`) |
-//! | surrealkv | `Durability::Eventual` | kill of the process | `Durability::Immediate` |
+//! | aryavarth | `Durability::Os`: written to the log file | a process kill | `Durability::Always` |
+//! | rocksdb | WAL on, `sync = false` | a process kill | `sync = true` (group commit) |
+//! | fjall | default: journal flushed to the OS | a process kill | `persist(SyncData)` after each set |
+//! | redb | `Durability::None`, one transaction per set | **nothing** before the next durable commit | `Immediate` |
+//! | lmdb | `MDB_NOSYNC`, no `WRITEMAP`, one transaction per set | a process kill; a power failure can **corrupt** the file | default (`fdatasync`) |
+//! | surrealkv | `Durability::Eventual` | a process kill | `Durability::Immediate` |
 //!
-//! redb promises less than the others in the buffered rows, so those rows favour it.
+//! In the buffered benchmarks, redb guarantees less than the other stores, so those results favour
+//! it.
 //!
-//! # Common ground
+//! # Keeping the comparison fair
 //!
-//! Every store that has a cache of its own gets the same one (`--cache-mib`). Compression is off
-//! where it can be turned off: the values cannot be compressed, so it could only cost time. A get
-//! hands the value to a closure in the cheapest form the store has (a borrow where it can), and
-//! sees all writes acknowledged before it, so transactional stores open a transaction a get.
+//! Every store that has its own cache gets the same cache size (`--cache-mib`). Compression is
+//! disabled where possible, because the values are incompressible and it would only cost time. A
+//! get passes the value to a closure in the cheapest form that the store offers, ideally a borrow.
+//! It must see all previously acknowledged writes, so transactional stores open one transaction per
+//! get.
 //!
-//! All peers keep their keys in order. This store does so in an ordered keyspace ([`Index`]). A scan
-//! uses one iterator, and one transaction where a store has them. Only this store can count keys and
-//! find the n-th one without reading the keys in between. The others read them.
+//! The other stores always keep their keys sorted, while Aryavarth does so in an ordered keyspace
+//! ([`Index`]). A scan uses one iterator and, where applicable, one transaction. Only Aryavarth can
+//! count keys or find the n-th key directly. The other stores have to read all the keys in between.
 
 mod aryavarth;
 mod fjall;
@@ -37,16 +39,16 @@ use std::path::Path;
 use crate::Result;
 pub use scan::{Direction, Visitor};
 
-/// When a set is acknowledged.
+/// How durable a write must be before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// When it is with the operating system.
+    /// A write is acknowledged once it has been handed to the operating system.
     Os,
-    /// When it is on stable storage.
+    /// A write is acknowledged once it is on stable storage.
     Always,
 }
 
-/// The index of this store. Peers have only one kind.
+/// The kind of index that Aryavarth uses. The other stores have only one kind and ignore this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Index {
     /// The default keyspace, which has no order.
@@ -55,14 +57,14 @@ pub enum Index {
     Ordered,
 }
 
-/// What a store is opened with.
+/// The options for opening a benchmarked store.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// When a set is acknowledged.
+    /// How durable a write must be before it is acknowledged.
     pub durability: Durability,
-    /// Bytes of the store's own cache, if it has one.
+    /// Size in bytes of the store's own cache, if it has one.
     pub cache: usize,
-    /// The index of this store.
+    /// The kind of index to use, which only applies to Aryavarth.
     pub index: Index,
 }
 
@@ -72,15 +74,16 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 /// Computes the new value of a key from its current one.
 pub type Change<'a> = &'a dyn Fn(&[u8]) -> Vec<u8>;
 
-/// What is asked of every store. Handles are shared by threads.
+/// The operations that every benchmarked store provides. A handle is shared between threads.
 pub trait Store: Send + Sync {
-    /// Sets one key; returns when it is as durable as asked.
+    /// Sets one key, returning once the write has reached the configured durability.
     fn set(&self, key: &[u8], value: &[u8]) -> Result<()>;
 
-    /// Shows the value of `key` to `see`; false if there is none.
+    /// Passes the value of `key` to `see`. Returns `false` if the key does not exist.
     fn get(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool>;
 
-    /// Sets many keys as cheaply as the store can; for preparation, never measured.
+    /// Sets many keys as cheaply as the store allows. This is only used for setup and is never
+    /// timed.
     fn set_many(&self, pairs: &[Pair]) -> Result<()> {
         pairs.iter().try_for_each(|(key, value)| self.set(key, value))
     }
@@ -90,10 +93,11 @@ pub trait Store: Send + Sync {
         Err("n/a: transactions are compared with redb and fjall".into())
     }
 
-    /// Visits entries in order. Starts with `from`, or the next key in this direction.
+    /// Visits entries in key order, starting at `from` or, if that key is absent, at the next key
+    /// in `direction`.
     fn scan(&self, from: &[u8], direction: Direction, visit: Visitor<'_>) -> Result<()>;
 
-    /// The number of keys that are not less than `from`, but less than `to`.
+    /// Returns the number of keys in the half-open range `from..to`.
     fn count(&self, from: &[u8], to: &[u8]) -> Result<u64> {
         let mut count = 0;
         self.scan(from, Direction::Ascending, &mut |key, _| {
@@ -104,7 +108,8 @@ pub trait Store: Send + Sync {
         Ok(count)
     }
 
-    /// Shows the value of the key that has `rank` smaller keys to `see`; false if there is none.
+    /// Passes the value of the key with the zero-based `rank` to `see`. Returns `false` if there is
+    /// no such key.
     fn nth(&self, rank: u64, see: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let mut skipped = 0;
         let mut found = false;
@@ -120,23 +125,24 @@ pub trait Store: Send + Sync {
         Ok(found)
     }
 
-    /// The number of keys, if the store knows it without reading them all.
+    /// Returns the number of keys, if the store knows it without reading them all.
     fn len(&self) -> Result<Option<u64>>;
 
-    /// Brings all that was set to stable storage.
+    /// Flushes all previous writes to stable storage.
     fn sync(&self) -> Result<()>;
 
-    /// Runs a full compaction beside readers and writers; [`NO_COMPACTION`] if there is no such call.
+    /// Runs a full compaction concurrently with readers and writers. Fails with [`NO_COMPACTION`]
+    /// if the store does not support that.
     fn compact(&self) -> Result<()> {
         Err(NO_COMPACTION.into())
     }
 
-    /// Figures only this store has, by the name of their metric.
+    /// Returns the names and values of metrics that are specific to this store.
     fn gauges(&self) -> Vec<(&'static str, f64)> {
         Vec::new()
     }
 
-    /// Closes the store in order.
+    /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;
 }
 
@@ -145,7 +151,7 @@ pub const NO_COMPACTION: &str = "n/a: no online compaction call";
 
 const MISSING_KEY: &str = "a key of a transaction is missing";
 
-/// The store that is measured against the others.
+/// The name of the store that is compared against the others.
 pub const OURS: &str = "aryavarth";
 
 type Open = fn(&Path, Options) -> Result<Box<dyn Store>>;
@@ -162,7 +168,7 @@ const STORES: &[(&str, Open)] = &[
     ("surrealkv", surrealkv::open),
 ];
 
-/// The names of all stores, ours first.
+/// Returns the names of all stores, starting with Aryavarth.
 pub fn names() -> impl Iterator<Item = &'static str> {
     STORES.iter().map(|(name, _)| *name)
 }

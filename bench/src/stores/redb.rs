@@ -1,7 +1,7 @@
-//! redb: a copy-on-write B-tree in Rust, one writer at a time.
+//! The benchmark adapter for redb, a single-writer copy-on-write B-tree written in Rust.
 //!
-//! With `Durability::None` a commit stays in this process until the next `Immediate` one, which
-//! is what [`Store::sync`] makes.
+//! With `Durability::None`, a commit is not persisted until the next `Immediate` commit, which
+//! [`Store::sync`] performs.
 
 use std::path::Path;
 

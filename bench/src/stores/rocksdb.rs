@@ -1,7 +1,7 @@
-//! RocksDB: a log-structured merge tree in C++.
+//! The benchmark adapter for RocksDB, a log-structured merge tree written in C++.
 //!
-//! Set up as its tuning guide advises for point reads: ten bits of Bloom filter a key, a block
-//! cache, two background jobs for two cores.
+//! It is configured as its tuning guide recommends for point reads: a Bloom filter with ten bits
+//! per key, a block cache, and two background jobs for two cores.
 
 use std::path::Path;
 

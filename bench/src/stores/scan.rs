@@ -1,4 +1,4 @@
-//! What all stores need to read entries in the order of their keys.
+//! Types and helpers for range scans, shared by all store adapters.
 
 use std::error::Error;
 use std::ops::Deref;
@@ -17,7 +17,8 @@ pub enum Direction {
 /// Receives the key and the value of each entry. The scan ends when it returns false.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
-/// Smaller than all keys, and not empty: LMDB does not search for an empty key.
+/// A key that sorts before all benchmark keys. It is not empty, because LMDB cannot seek to an
+/// empty key.
 pub const MIN_KEY: &[u8] = &[0];
 
 /// Passes entries to `visit` until it returns false.

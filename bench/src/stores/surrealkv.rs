@@ -1,7 +1,8 @@
-//! surrealkv: a log-structured merge tree in Rust with an asynchronous commit.
+//! The benchmark adapter for surrealkv, a log-structured merge tree written in Rust with an
+//! asynchronous commit.
 //!
-//! Commits are awaited with `block_on`, as a synchronous user of it has to; its background tasks
-//! run on a runtime with two workers.
+//! Commits are awaited with `block_on`, as any synchronous caller would have to do. The store's
+//! background tasks run on a runtime with two workers.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use super::scan::MIN_KEY;
 use super::{Direction, Durability, Options, Pair, Store, Visitor};
 use crate::Result;
 
-/// Greater than all keys: a range needs an end, which it does not include.
+/// A key that sorts after all benchmark keys, needed because ranges require an exclusive upper
+/// bound.
 const MAX_KEY: &[u8] = &[u8::MAX; 32];
 
 struct SurrealKv {
@@ -50,7 +52,7 @@ impl Store for SurrealKv {
     fn set(&self, key: &[u8], value: &[u8]) -> Result<()> {
         loop {
             match self.try_set(key, value) {
-                // Two writers of one key: the second has to begin again.
+                // Retry if another thread wrote the same key concurrently.
                 Err(Error::TransactionWriteConflict) => continue,
                 done => return Ok(done?),
             }
@@ -74,7 +76,7 @@ impl Store for SurrealKv {
         let txn = self.tree.begin_with_mode(Mode::ReadOnly)?;
         let (start, end) = match direction {
             Direction::Ascending => (from.to_vec(), MAX_KEY.to_vec()),
-            // The smallest key after `from`.
+            // The upper bound is exclusive, so use the smallest key after `from`.
             Direction::Descending => (MIN_KEY.to_vec(), [from, &[0]].concat()),
         };
         let mut cursor = txn.range(start, end)?;

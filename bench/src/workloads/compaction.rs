@@ -1,5 +1,5 @@
-//! A reader and a writer, first alone, then with compactions running beside them. Every
-//! operation is timed: the longest one is the pause that matters.
+//! Runs a reader and a writer, first alone and then concurrently with compactions. Every operation
+//! is timed, because the worst-case pause is what matters.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use crate::Result;
 use crate::metrics::Figures;
 use crate::stores::{Durability, Store};
 
-/// Measures how much a compaction takes away from gets and sets.
+/// Measures how much a concurrent compaction slows down gets and sets.
 pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
     bench.overwrite(&*store, 1, 0)?;
     store.sync()?;
     bench.await_idle_disk()?;
-    // One compaction up front shows whether there is such a call, before time is spent on it.
+    // Compact once up front, to fail early if the store does not support online compaction.
     store.compact()?;
     for run in 0..bench.task.settings.runs {
         bench.overwrite(&*store, run as u32 + 2, 0)?;
@@ -52,7 +52,7 @@ fn record(figures: &mut Figures, when: &str, gets: &Phase, sets: &Phase) {
     }
 }
 
-/// Runs compactions, one after the other, for as long as the reader and the writer are at work.
+/// Runs compactions back to back for as long as the reader and the writer are running.
 fn beside_compactions(
     bench: &Bench<'_>,
     store: &dyn Store,
@@ -67,7 +67,7 @@ fn beside_compactions(
                 started.store(true, Ordering::Relaxed);
                 store.compact()?;
                 count += 1;
-                // A store that finds nothing to do must not spin on one of the cores.
+                // Sleep briefly, so that a store with nothing to compact does not spin on a core.
                 std::thread::sleep(Duration::from_millis(1));
             }
             Ok((count, begin.elapsed()))
@@ -79,7 +79,7 @@ fn beside_compactions(
     })
 }
 
-/// One reader and one writer, at work for the same time from when `go` is set.
+/// Waits until `go` is set, then runs one reader and one writer concurrently for the same duration.
 fn pair(bench: &Bench<'_>, store: &dyn Store, go: &AtomicBool) -> Result<(Phase, Phase)> {
     while !go.load(Ordering::Relaxed) {
         std::thread::yield_now();
@@ -102,7 +102,7 @@ fn reader<'a>(bench: &'a Bench<'_>, store: &'a dyn Store) -> impl FnMut(u64) -> 
     move |_| checked_get(bench, store, rng.u64(..bench.keys), &mut key)
 }
 
-/// Overwrites random keys.
+/// Returns an operation that overwrites a random key.
 pub fn writer<'a>(
     bench: &'a Bench<'_>,
     store: &'a dyn Store,

@@ -1,5 +1,5 @@
-//! Sets that are synced before they are acknowledged; every one is timed. How long the disk itself
-//! takes for a sync is measured just before, since that may change from minute to minute.
+//! Times every set with a sync before its acknowledgment. The disk's own sync latency is measured
+//! just beforehand, because it can vary from minute to minute.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Gets over a filled store that has come to rest.
+//! Measures gets on a filled store whose background work has finished.
 
 use fastrand::Rng;
 
@@ -9,9 +9,10 @@ use crate::random::Zipf;
 use crate::rows::Pick;
 use crate::stores::{Durability, Store};
 
-/// Zipfian numbers are drawn before the clock starts: a draw costs as much as a fast get.
+/// Number of Zipfian samples to generate before timing starts, because generating one costs as much
+/// as a fast get.
 const DRAWN: usize = 1 << 21;
-/// First of the keys that are never set.
+/// The first key number in the range that is never written.
 const ABSENT: u64 = 1 << 40;
 
 /// Measures gets, after a pass that warms caches up.
@@ -32,7 +33,7 @@ pub fn run(bench: &Bench<'_>, pick: Pick, threads: usize, say: Say<'_>) -> Resul
     store.close()
 }
 
-/// One timed phase. `run` seeds its choice of keys.
+/// Runs one timed phase of gets. `run` seeds the choice of keys.
 pub fn phase(
     bench: &Bench<'_>,
     store: &dyn Store,
@@ -52,7 +53,8 @@ pub fn phase(
     Ok(phase)
 }
 
-/// Gets key `i`; an error if its value is another's.
+/// Gets key number `i` and returns whether it exists. Fails if the value belongs to a different
+/// key.
 pub fn checked_get(
     bench: &Bench<'_>,
     store: &dyn Store,
@@ -81,7 +83,7 @@ fn chooser(pick: Pick, keys: u64, seed: u64) -> Box<dyn FnMut(u64) -> u64> {
     }
 }
 
-/// As many Zipfian key numbers as a phase cycles through.
+/// Precomputes the Zipfian key numbers that a timed phase cycles through.
 pub fn zipf_numbers(keys: u64, seed: u64) -> Vec<u32> {
     let mut zipf = Zipf::new(keys, seed);
     (0..DRAWN).map(|_| zipf.draw() as u32).collect()

@@ -1,4 +1,4 @@
-//! Each key is set once, by one thread, one set at a time.
+//! The load benchmark, in which a single thread sets each key once without batching.
 
 use super::phase::Plan;
 use super::{Bench, Message, Say};

@@ -1,5 +1,4 @@
-//! Memory a key: what a filled store that has come to rest holds, its caches and write buffers
-//! among it.
+//! Measures the memory per key of a filled, idle store, including its caches and write buffers.
 
 use super::{Bench, Message, Say};
 use crate::Result;

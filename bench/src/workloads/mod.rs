@@ -1,4 +1,4 @@
-//! The work, one file per family, and the loop that times it.
+//! The benchmark workloads, with one module per family, and the loop that times them.
 
 mod compaction;
 mod durable;
@@ -28,16 +28,17 @@ use crate::rows::{self, Keys, Work};
 use crate::stores::{self, Durability, Index, Store};
 use crate::usage::{Disk, Memory};
 
-/// Which part of a row a child does; only `reopen` and `summary` have more than one.
+/// The stage of a benchmark that a child process runs. Only `reopen` and `summary` have more than
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// The part that is measured.
+    /// Run the measurement.
     Measure,
-    /// Fill the store, say so, and go on writing until killed.
+    /// Fill the store, notify the parent, and keep writing until killed.
     WriteUntilKilled,
 }
 
-/// What a child is to do.
+/// The benchmark, store and settings that a child process should run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Task {
     pub row: String,
@@ -47,33 +48,33 @@ pub struct Task {
     pub settings: Settings,
 }
 
-/// What a child has to say, as soon as it knows it.
+/// A message that a child sends to the parent as soon as it has something to report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// The store is filled and being written to: kill me.
+    /// The store is filled and is being written to, so the parent may now kill the child.
     Ready,
-    /// The figures of one run.
+    /// The metrics of one run.
     Run { figures: Figures, notes: Vec<String> },
-    /// The limits of the machine, by label.
+    /// The measured hardware limits, each as a label and a formatted result.
     Machine(Vec<(String, String)>),
     /// The measurement failed.
     Failed(String),
 }
 
-/// Where messages go.
+/// A callback that sends a message to the parent process.
 pub type Say<'a> = &'a mut dyn FnMut(&Message);
 
-/// A task with what all workloads need of it.
+/// A task together with the state that all workloads need to run it.
 struct Bench<'a> {
     task: &'a Task,
     data: Data,
     keys: u64,
     index: Index,
-    /// Memory before the store was opened.
+    /// The memory usage of the process before the store was opened.
     before: Memory,
 }
 
-/// Does `task`.
+/// Runs the workload of `task` and reports its results through `say`.
 pub fn run(task: &Task, say: Say<'_>) -> Result<()> {
     let row = rows::find(&task.row).ok_or("no such row")?;
     let settings = &task.settings;
@@ -84,10 +85,10 @@ pub fn run(task: &Task, say: Say<'_>) -> Result<()> {
     let (index, data) = match row.keys {
         Keys::Hashed => (Index::Hashed, Data::new(key_len, value_len)),
         Keys::Ordered => (Index::Ordered, Data::new(key_len, value_len)),
-        // YCSB E inserts up to as many keys again.
+        // Leave room for twice as many keys, because YCSB E can double their number.
         Keys::Ranked => (Index::Ordered, Data::in_order(key_len, value_len, 2 * keys)),
     };
-    // A summary has the store `aryavarth-ordered` for the ordered keyspace.
+    // The summary measures the ordered keyspace separately, as the store `aryavarth-ordered`.
     let index = if row.work == Work::Summary { Index::Hashed } else { index };
     let bench = Bench { task, data, keys, index, before: Memory::now()? };
     match row.work {

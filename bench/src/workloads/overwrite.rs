@@ -1,5 +1,5 @@
-//! Every key is set three more times in random order; then the store is left alone until its
-//! bytes on disk come to rest.
+//! Overwrites every key three times in random order, and then waits for the store's disk usage to
+//! stabilize.
 
 use super::phase::Plan;
 use super::{Bench, Message, Say};
@@ -10,7 +10,7 @@ use crate::usage::{Cpu, device_bytes_written};
 /// How often each key is overwritten.
 pub const ROUNDS: u32 = 3;
 
-/// Measures the overwrites, and the space they leave behind.
+/// Measures the performance of overwrites and the disk space used afterwards.
 pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
@@ -55,7 +55,7 @@ fn overwriter<'a>(
     }
 }
 
-/// Does, in batches, what the timed phase had no time for.
+/// Performs, in untimed batches, the overwrites that the timed phase did not finish.
 fn finish(bench: &Bench<'_>, store: &dyn Store, done: u64) -> Result<()> {
     for round in done / bench.keys..u64::from(ROUNDS) {
         let from = done.saturating_sub(round * bench.keys);

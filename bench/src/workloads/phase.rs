@@ -1,4 +1,4 @@
-//! The timed loop: threads that do operations until they have done enough or time is up.
+//! The timed loop, in which threads run operations until they reach a count or a time limit.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,21 +9,21 @@ use crate::latency::Latency;
 use crate::metrics::Figures;
 use crate::usage::Cpu;
 
-/// How long, and how closely, to look.
+/// The concurrency, duration and latency sampling of a timed phase.
 #[derive(Clone, Copy)]
 pub struct Plan {
-    /// Threads that work side by side.
+    /// Number of threads that run operations concurrently.
     pub threads: usize,
-    /// Operations of each thread, unless time is up before.
+    /// Maximum number of operations per thread.
     pub ops: u64,
-    /// When time is up.
+    /// Maximum duration of the phase.
     pub time: Duration,
-    /// One operation in this many is timed. Reading the clock twice takes some 50 ns, which would
-    /// dominate what is measured if it were done each time.
+    /// Latency is sampled for one in this many operations. Reading the clock twice takes about 50
+    /// ns, which would dominate the result if it were done every time.
     pub sample: u64,
 }
 
-/// What came of it.
+/// The measurements from one timed phase.
 pub struct Phase {
     pub ops: u64,
     pub hits: u64,
@@ -39,18 +39,18 @@ struct Share {
 }
 
 impl Plan {
-    /// Sampled operations until time is up.
+    /// Creates a plan that runs for `seconds` and samples the latency of every 16th operation.
     pub fn sampled(threads: usize, seconds: f64) -> Self {
         Self { threads, ops: u64::MAX, time: Duration::from_secs_f64(seconds), sample: 16 }
     }
 
-    /// Operations that are timed one and all.
+    /// Creates a plan that runs for `seconds` and records the latency of every operation.
     pub fn every_op(threads: usize, seconds: f64) -> Self {
         Self { sample: 1, ..Self::sampled(threads, seconds) }
     }
 
-    /// Runs the operations that `make` returns for each thread. An operation is given its number
-    /// in its thread and says whether it found something.
+    /// Runs the phase, calling `make` to create each thread's operation. An operation receives its
+    /// sequence number within the thread and returns whether it was a hit.
     pub fn run<Op>(self, make: impl Fn(usize) -> Op + Sync) -> Result<Phase>
     where
         Op: FnMut(u64) -> Result<bool>,
@@ -117,12 +117,12 @@ impl Phase {
         self.latency.merge(&share.latency);
     }
 
-    /// Operations per second.
+    /// Returns the throughput in operations per second.
     pub fn rate(&self) -> f64 {
         self.ops as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// The figures every timed phase has.
+    /// Returns the throughput, latency and CPU metrics of the phase.
     pub fn figures(&self) -> Figures {
         let cpu = self.cpu.total().as_secs_f64() * 1e6 / self.ops.max(1) as f64;
         Figures::from([
@@ -134,7 +134,7 @@ impl Phase {
         ])
     }
 
-    /// A note that the phase ended before all `wanted` operations were done.
+    /// Returns a note for the report if the phase timed out before completing `wanted` operations.
     pub fn note_if_cut(&self, wanted: u64) -> Vec<String> {
         if self.ops >= wanted {
             return Vec::new();

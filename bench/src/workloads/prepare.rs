@@ -1,4 +1,5 @@
-//! What is not measured: filling a store, waiting until it rests, checking what it holds.
+//! The untimed parts of a benchmark: filling a store, waiting for it to become idle, and verifying
+//! its contents.
 
 use std::time::{Duration, Instant};
 
@@ -21,18 +22,19 @@ impl Bench<'_> {
         self.set_in_batches(store, from..self.keys, 0, |i| i)
     }
 
-    /// Sets all keys in one random order, in batches, beginning at its place `from`.
+    /// Writes `version` of the keys in batches, following that version's random order from position
+    /// `from`.
     pub fn overwrite(&self, store: &dyn Store, version: u32, from: u64) -> Result<()> {
         let order = self.order(version);
         self.set_in_batches(store, from..self.keys, version, |i| order.at(i))
     }
 
-    /// The order in which `version` of all keys is written.
+    /// Returns the random order in which `version` of the keys is written.
     pub fn order(&self, version: u32) -> Shuffle {
         Shuffle::new(self.keys, u64::from(version))
     }
 
-    /// Opens a store, sets all keys in random order, and waits until it is at rest.
+    /// Opens a store, sets all keys in random order, and waits until its disk usage stabilizes.
     pub fn open_filled(&self) -> Result<Box<dyn Store>> {
         let store = self.open(Durability::Os)?;
         self.overwrite(&*store, 0, 0)?;
@@ -41,8 +43,8 @@ impl Bench<'_> {
         Ok(store)
     }
 
-    /// Measures `phase` once for each run, after a shorter phase that warms up caches. It is given
-    /// its length in seconds and the number of the run.
+    /// Calls `phase` once per run and reports its metrics, after a shorter call to warm up the
+    /// caches. `phase` receives its duration in seconds and the run number.
     pub fn repeat(&self, say: Say<'_>, phase: impl Fn(f64, u64) -> Result<Figures>) -> Result<()> {
         let seconds = self.task.settings.seconds;
         phase(seconds / 2.0, 0)?;
@@ -53,7 +55,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Sets the keys at these places of an order.
+    /// Sets the key `key_at(position)` for each position in `places`, in batches.
     pub fn set_in_batches(
         &self,
         store: &dyn Store,
@@ -76,8 +78,8 @@ impl Bench<'_> {
         store.set_many(&batch[..used])
     }
 
-    /// Waits until the bytes on disk have not changed for two seconds, or the time for it is up.
-    /// Returns how long it took, the quiet seconds left out.
+    /// Waits until disk usage has been unchanged for two seconds, or until the timeout. Returns the
+    /// time until the last change.
     pub fn await_idle_disk(&self) -> Result<Duration> {
         let limit = Duration::from_secs_f64(self.task.settings.idle_timeout);
         let begin = Instant::now();
@@ -93,7 +95,7 @@ impl Bench<'_> {
         Ok(changed - begin)
     }
 
-    /// Checks a thousand random keys, each to the last byte, and the number of keys.
+    /// Verifies the complete values of 1,000 random keys, and the total number of keys.
     pub fn verify(&self, store: &dyn Store, oldest: u32) -> Result<()> {
         let mut rng = Rng::with_seed(0xc0de);
         let mut key = Vec::new();

@@ -1,5 +1,5 @@
-//! Counts of the keys in a range, and entries found by their rank. Stores that cannot do this read
-//! the keys in between.
+//! Benchmarks for counting the keys in a range and finding an entry by rank. Stores without native
+//! support scan the keys instead.
 
 use fastrand::Rng;
 

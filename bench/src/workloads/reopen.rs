@@ -1,4 +1,4 @@
-//! How long it takes to open a store whose process was killed in the middle of writing.
+//! Measures how long it takes to open a store whose process was killed while writing.
 
 use std::time::Instant;
 
@@ -21,7 +21,8 @@ pub fn prepare(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     write_until_killed(bench, &*store, say)
 }
 
-/// Syncs the store, says so, and overwrites random keys.
+/// Syncs the store, notifies the parent that it is ready, and overwrites random keys until the
+/// process is killed.
 pub fn write_until_killed(bench: &Bench<'_>, store: &dyn Store, say: Say<'_>) -> Result<()> {
     store.sync()?;
     say(&Message::Ready);

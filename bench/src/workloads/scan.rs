@@ -1,4 +1,5 @@
-//! Scans: a number of entries in the order of their keys, starting at a random key.
+//! Benchmarks for scans, which read a fixed number of entries in key order, starting at a random
+//! key.
 
 use fastrand::Rng;
 
@@ -10,12 +11,12 @@ use crate::metrics::Figures;
 use crate::stores::{Direction, Durability, NO_COMPACTION, Store};
 use crate::usage::evict;
 
-/// Number of entries from which on a scan takes long enough to time each one.
+/// Scans of at least this many entries take long enough to be timed individually.
 const LONG: u64 = 100;
 /// A cold run reads one in this many entries, so that most pages are read for the first time.
 const COLD_PART: u64 = 200;
 
-/// The scans of a row.
+/// The length and direction of the scans in a benchmark.
 #[derive(Clone, Copy)]
 struct Scan {
     length: u64,
@@ -28,7 +29,7 @@ pub fn run(bench: &Bench<'_>, length: u64, direction: Direction, say: Say<'_>) -
     measure(bench, bench.open_filled()?, scan, say)
 }
 
-/// Measures ascending scans by one thread after a full compaction, if the store has one.
+/// Measures single-threaded ascending scans after a full compaction, if the store supports one.
 pub fn compacted(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
     let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
     let store = bench.open_filled()?;
@@ -53,7 +54,8 @@ fn measure(bench: &Bench<'_>, store: Box<dyn Store>, scan: Scan, say: Say<'_>) -
     store.close()
 }
 
-/// Opens the store for each run, because mapped pages cannot be dropped from the page cache.
+/// Measures scans with a cold page cache. The store is reopened for each run, because mapped pages
+/// cannot be evicted.
 fn measure_cold(bench: &Bench<'_>, scan: Scan, say: Say<'_>) -> Result<()> {
     bench.repeat(say, |seconds, run| {
         evict(&bench.task.dir)?;
@@ -73,7 +75,7 @@ pub fn beside_writer(bench: &Bench<'_>, length: u64, scanners: usize, say: Say<'
     bench.repeat(say, |seconds, run| {
         let (scans, sets) = with_writer(bench, &*store, length, scanners, seconds, run)?;
         let mut figures = scan.figures(&scans);
-        // It includes the writer.
+        // Omit the CPU time per scan, because it would include the writer's time.
         figures.remove("cpu_us_per_op");
         figures.insert("sets_per_s".into(), sets.rate());
         figures.insert("set_p99_us".into(), sets.latency.micros_at(0.99));
@@ -82,13 +84,14 @@ pub fn beside_writer(bench: &Bench<'_>, length: u64, scanners: usize, say: Say<'
     store.close()
 }
 
-/// One timed phase of ascending scans by one thread.
+/// Runs one timed phase of single-threaded ascending scans.
 pub fn ascending(bench: &Bench<'_>, store: &dyn Store, length: u64, seconds: f64) -> Result<Phase> {
     let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
     Plan::every_op(1, seconds).run(|_| scanner(bench, store, scan, 0))
 }
 
-/// One timed phase of ascending scans beside a writer. Returns the scans and the sets.
+/// Runs one timed phase of ascending scans with a concurrent writer. Returns the results of the
+/// scans and of the sets.
 pub fn with_writer(
     bench: &Bench<'_>,
     store: &dyn Store,
@@ -123,7 +126,8 @@ fn scanner<'a>(
 }
 
 impl Scan {
-    /// Reads the entries from key number `smallest` on; an error if one is missing or wrong.
+    /// Scans the range whose lowest key number is `smallest`, and fails if an entry is missing or
+    /// wrong.
     fn read(
         self,
         bench: &Bench<'_>,

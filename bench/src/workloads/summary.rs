@@ -1,5 +1,5 @@
-//! The figures of the benchmark page. They share one store, because a fill takes longer than all
-//! timed phases together.
+//! Measures the results shown on the benchmark page. All phases share one store, because filling it
+//! takes longer than all of them together.
 
 use super::phase::Plan;
 use super::{Bench, Message, Say, get, reopen, scan, ycsb};
@@ -10,7 +10,8 @@ use crate::stores::{Durability, OURS, Store};
 
 const SCAN_LENGTH: u64 = 100;
 
-/// Loads, reads and changes a store. Then writes until it is killed, for the row `reopen`.
+/// Loads, reads and updates a store, and then keeps writing until the process is killed so that
+/// reopening can be measured.
 pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let owner = bench.open(Durability::Os)?;
     let store = &*owner;
@@ -40,7 +41,7 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     reopen::write_until_killed(bench, store, say)
 }
 
-/// Sets each key once, in random order. Returns the rate of the timed part.
+/// Sets each key once in random order, and returns the throughput of the timed part.
 fn load(bench: &Bench<'_>, store: &dyn Store) -> Result<f64> {
     let order = &bench.order(0);
     let plan = Plan { ops: bench.keys, ..Plan::sampled(1, bench.task.settings.limit) };

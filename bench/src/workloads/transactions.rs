@@ -1,5 +1,5 @@
-//! Transactions that read two random keys and raise the versions in their values. The sum of all
-//! versions then shows whether an update was lost.
+//! Benchmarks transactions that read two random keys and increment the versions in their values.
+//! The sum of all versions then reveals any lost update.
 
 use fastrand::Rng;
 
@@ -24,7 +24,7 @@ pub fn run(
     bench.set_in_batches(&*store, 0..keys, 0, |i| i)?;
     store.close()?;
     let store = bench.open(durability)?;
-    // Also fills the caches.
+    // Reading all versions also warms up the caches.
     let before = sum_of_versions(bench, &*store, keys)?;
     let raise = |old: &[u8]| {
         let (i, version) = Data::number(old).zip(Data::version(old)).unwrap_or_default();

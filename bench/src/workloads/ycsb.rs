@@ -1,4 +1,5 @@
-//! YCSB's mixes of gets and sets over popular keys. A set writes the whole value.
+//! The YCSB workloads that mix gets and sets over a Zipfian distribution. Each set writes the whole
+//! value.
 
 use fastrand::Rng;
 
@@ -8,7 +9,7 @@ use super::{Bench, Message, Say};
 use crate::Result;
 use crate::stores::{Durability, Store};
 
-/// Measures a mix in which `reads` of a hundred operations are gets.
+/// Measures a mixed workload in which `reads` percent of the operations are gets.
 pub fn run(bench: &Bench<'_>, reads: u64, threads: usize, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
@@ -24,7 +25,7 @@ pub fn run(bench: &Bench<'_>, reads: u64, threads: usize, say: Say<'_>) -> Resul
     store.close()
 }
 
-/// One timed phase. `run` seeds its choice of keys.
+/// Runs one timed phase of the mixed workload. `run` seeds the choice of keys.
 pub fn phase(
     bench: &Bench<'_>,
     store: &dyn Store,

@@ -1,7 +1,7 @@
-//! YCSB's mix of scans and inserts: 95 % scans of 1 to 100 entries from a popular key on, 5 % new
-//! keys.
+//! YCSB workload E: 95 % scans of 1 to 100 entries that start at a Zipfian-distributed key, and 5 %
+//! inserts.
 //!
-//! The store is filled with keys of even numbers. Inserts take odd ones, so that they fall between
+//! The store is filled with even-numbered keys. Inserts use odd numbers, so that they fall between
 //! existing keys.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ struct NewKeys {
     used: AtomicU64,
 }
 
-/// Measures the mix.
+/// Measures YCSB workload E.
 pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     let order = bench.order(0);
@@ -68,14 +68,15 @@ fn mix<'a>(
 }
 
 impl NewKeys {
-    /// The number of the next one. After the last, they are overwritten.
+    /// Returns the number of the next key to insert. Once all have been inserted, the sequence
+    /// repeats and overwrites them.
     fn next(&self) -> u64 {
         2 * self.order.at(self.used.fetch_add(1, Ordering::Relaxed) % self.keys) + 1
     }
 }
 
-/// Reads `length` entries from key number `first` on, or those that there are; an error if one is
-/// wrong, or a key of an even number is missing.
+/// Scans up to `length` entries starting at key number `first`. Fails if an entry is wrong or an
+/// even-numbered key is missing.
 fn checked_scan(
     bench: &Bench<'_>,
     store: &dyn Store,

@@ -1,5 +1,5 @@
-// redis-rs, which leaves it to its user to ask Sentinel again after an error. It has timeouts for
-// Sentinel only with `async`, where they are 500 ms by default.
+// A Sentinel client using redis-rs, which leaves it to the application to query Sentinel again
+// after an error. Only its `async` API has timeouts for Sentinel, which default to 500 ms.
 use std::env::var;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Bytes as an append-only file of Redis.
+//! Fuzzes the reader for Redis append-only files.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as the objects of a logical backup.
+//! Fuzzes the reader for the objects of a logical backup.
 
 #![no_main]
 

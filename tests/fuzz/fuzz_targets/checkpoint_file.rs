@@ -1,4 +1,4 @@
-//! A checkpoint that lies, with the right checksums, in a store that is opened.
+//! Fuzzes opening a store whose checkpoint has incorrect contents but valid checksums.
 
 #![no_main]
 

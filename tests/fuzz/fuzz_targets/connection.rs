@@ -1,4 +1,4 @@
-//! What a client says to a server, made of any bytes.
+//! Fuzzes the server with a client session derived from arbitrary bytes.
 
 #![no_main]
 

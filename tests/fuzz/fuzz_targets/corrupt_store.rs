@@ -1,4 +1,4 @@
-//! Corruption anywhere in the files of a store.
+//! Fuzzes the store's handling of corruption anywhere in its files.
 
 #![no_main]
 

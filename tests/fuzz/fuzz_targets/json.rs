@@ -1,4 +1,4 @@
-//! Bytes as a path, a JSON document and a value.
+//! Fuzzes JSON operations with an arbitrary path, document and value.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a line of a KVS1 log.
+//! Fuzzes the parser for one line of a legacy KVS1 log.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a KVS1 log that is converted.
+//! Fuzzes the conversion of a legacy KVS1 log.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a script and its arguments.
+//! Fuzzes Lua scripting with an arbitrary script and arguments.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a manifest.
+//! Fuzzes the decoder for the store's manifest.
 
 #![no_main]
 

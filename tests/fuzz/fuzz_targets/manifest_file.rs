@@ -1,4 +1,4 @@
-//! A manifest that lies, with the right checksum, in a store that is opened.
+//! Fuzzes opening a store whose manifest has incorrect contents but a valid checksum.
 
 #![no_main]
 

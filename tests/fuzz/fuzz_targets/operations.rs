@@ -1,4 +1,4 @@
-//! Operations on a store and on a map.
+//! Applies arbitrary operations to both a store and an in-memory map, and compares the two.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as an RDB file of Redis.
+//! Fuzzes the reader for Redis RDB files.
 
 #![no_main]
 

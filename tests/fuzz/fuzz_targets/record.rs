@@ -1,4 +1,4 @@
-//! Bytes as a record.
+//! Fuzzes the decoder for log records.
 
 #![no_main]
 

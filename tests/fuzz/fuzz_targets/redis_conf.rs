@@ -1,4 +1,4 @@
-//! Bytes as `redis.conf`.
+//! Fuzzes the parser for `redis.conf`.
 
 #![no_main]
 

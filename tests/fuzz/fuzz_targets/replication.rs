@@ -1,4 +1,4 @@
-//! Bytes as the answers of a source of `REPLICAOF`.
+//! Fuzzes a `REPLICAOF` replica with arbitrary responses from its primary.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as requests, whole and in pieces.
+//! Fuzzes the RESP request parser, feeding it the input both whole and in pieces.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a schema, a document and a search.
+//! Fuzzes search with an arbitrary schema, document and query.
 
 #![no_main]
 

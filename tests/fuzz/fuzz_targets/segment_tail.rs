@@ -1,4 +1,4 @@
-//! Bytes behind the last record of the open segment.
+//! Fuzzes recovery with arbitrary bytes after the last record of the open segment.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as requests to the Sentinel port.
+//! Fuzzes the Sentinel port with arbitrary requests.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as frames between two nodes of a replicated server.
+//! Fuzzes the handling of frames sent between two nodes of a replicated server.
 
 #![no_main]
 

@@ -15,7 +15,8 @@
 use crate::client::{Client, Words, words};
 use crate::failure::{Result, fault};
 
-/// The commands of a line. `model` is the port of the server that creates dumps.
+/// Expands a script line into commands. `model` is the port of the server used to create `DUMP`
+/// payloads.
 pub fn expand(line: &str, model: u16) -> Result<Vec<Words>> {
     let command = |text: &str| {
         let expanded = text.split_whitespace().map(|word| expand_word(word, model));

@@ -12,14 +12,15 @@ use crate::failure::{Failure, Result, fault};
 
 pub type Words = Vec<Vec<u8>>;
 
-/// Codes of errors that pass by themselves.
+/// Error codes that indicate a temporary condition.
 const TRANSIENT: [&str; 6] =
     ["LOADING", "MASTERDOWN", "TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "UNKNOWN"];
 
 pub struct Client(Connection<TcpStream>);
 
-/// The requests behind a blocked command count towards `client-query-buffer-limit`, as in Redis. So a
-/// pipeline is split if they could exceed its lowest value.
+/// Splits a pipeline after its first blocking command if the rest could exceed the lowest
+/// `client-query-buffer-limit`. As in Redis, requests queued after a blocked command count towards
+/// that limit.
 fn split_after_blocking(commands: &[Words]) -> Option<(&[Words], &[Words])> {
     const MAX_BEHIND: usize = 768 << 10;
     let blocks = |words: &Words| matches!(words[0][..], [b'B', b'L' | b'R' | b'Z', ..]);
@@ -36,7 +37,8 @@ impl Client {
         Ok(Client(Connection::new(stream)))
     }
 
-    /// Sends all commands without waiting for a reply. Lasting errors are among the replies.
+    /// Pipelines `commands` and returns their replies. A transient error fails the call, while
+    /// other errors are returned as replies.
     pub fn pipeline(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
         if let Some((first, rest)) = split_after_blocking(commands) {
             return Ok([self.pipeline(first)?, self.pipeline(rest)?].concat());
@@ -50,7 +52,8 @@ impl Client {
             if commands.len() == 1 {
                 stream.write_all(&bytes)?;
             } else {
-                // A server may stop reading until its replies are read.
+                // Write from another thread, because a server may stop reading until its replies
+                // have been read.
                 scope.spawn(move || stream.write_all(&bytes));
             }
             let replies = commands.iter().map(|_| Ok(self.0.receive()?));
@@ -64,7 +67,7 @@ impl Client {
         Ok(replies)
     }
 
-    /// Sends one command. Even an error that passes by itself is its reply.
+    /// Sends one command and returns its reply, even if that is a transient error.
     pub fn exchange(&mut self, command: &Words) -> Result<Value> {
         let mut bytes = Vec::new();
         command.iter().collect::<Command>().pack_into(&mut bytes);
@@ -72,12 +75,13 @@ impl Client {
         Ok(self.0.receive()?)
     }
 
-    /// Waits for each reply. Valkey 9.1 has stalled in the middle of deep pipelines of writes.
+    /// Sends commands one at a time, waiting for each reply, because Valkey 9.1 has been seen to
+    /// stall in deep pipelines of writes.
     pub fn one_by_one(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
         commands.chunks(1).map(|command| Ok(self.pipeline(command)?.remove(0))).collect()
     }
 
-    /// As `pipeline`, but each error is a fault.
+    /// Pipelines `commands` and treats any error reply as a test failure.
     pub fn require(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
         let replies = self.pipeline(commands)?;
         for (command, reply) in commands.iter().zip(&replies) {
@@ -99,7 +103,7 @@ impl Client {
         Ok(self.pipeline(&[words(line)])?.remove(0))
     }
 
-    /// A field of `INFO`; empty if it is missing.
+    /// Returns the value of a field in `INFO`, or an empty string if the field is missing.
     pub fn info(&mut self, field: &str) -> Result<String> {
         let info = Info::from_reply(&self.call("INFO")?).unwrap_or_default();
         Ok(info.get(field).unwrap_or_default().to_owned())
@@ -115,7 +119,7 @@ pub fn info(port: u16, field: &str) -> Result<String> {
     Client::connect(port)?.info(field)
 }
 
-/// Only these sections of `INFO`, which is cheaper.
+/// Fetches only the given sections of `INFO`, which is cheaper than fetching all of it.
 pub fn info_sections(port: u16, sections: &str) -> Result<Info> {
     Ok(Info::from_reply(&call(port, &format!("INFO {sections}"))?).unwrap_or_default())
 }
@@ -124,12 +128,12 @@ pub fn words(line: &str) -> Words {
     line.split_whitespace().map(Vec::from).collect()
 }
 
-/// The words of `line`, with `key` instead of each `?`.
+/// Splits `line` into arguments, substituting `key` for each `?`.
 pub fn words_with(line: &str, key: &[u8]) -> Words {
     line.split(' ').map(|word| if word == "?" { key.to_vec() } else { word.into() }).collect()
 }
 
-/// A reply in one line. Different replies have different texts.
+/// Formats a reply as a single line that is suitable for comparing replies.
 pub fn text(reply: &Value) -> String {
     match reply {
         Value::Bulk(bytes) => printable(bytes),
@@ -141,7 +145,7 @@ pub fn text(reply: &Value) -> String {
     }
 }
 
-/// Long values are shown as their beginning, their length and a hash.
+/// Escapes bytes for display, abbreviating a long value to its prefix, length and hash.
 fn printable(bytes: &[u8]) -> String {
     if bytes.len() <= 48 {
         return bytes.escape_ascii().to_string();

@@ -1,4 +1,5 @@
-//! All data of a server in a form that can be compared, read with the commands of clients.
+//! Reads all of a server's data through ordinary client commands, in a normalized form that can be
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -10,14 +11,15 @@ use crate::failure::{Failure, Result, fault, linger, retry};
 use crate::site::Endpoint;
 use crate::{filters, indexes};
 
-/// After a kill, the expiry clock starts up to this much ahead, so that no expired key returns.
+/// After a server is killed, its expiry clock restarts up to this far ahead, so that expired keys
+/// cannot reappear.
 pub const CLOCK_LEAD: Duration = Duration::from_secs(2);
 
-/// Deadlines within this many milliseconds are awaited before data is compared.
+/// If a deadline is less than this many milliseconds away, the comparison waits for it to pass.
 const SOON: i64 = 3000;
 const DATABASES: std::ops::Range<u8> = 0..16;
 
-/// A database and a key.
+/// A database number and a key in that database.
 pub type Name = (u8, Vec<u8>);
 
 #[derive(Clone, Default)]
@@ -30,12 +32,13 @@ pub struct Contents {
 pub struct Entry {
     pub kind: String,
     elements: Vec<String>,
-    /// Milliseconds since 1970, for the key (`None`) and for its fields.
+    /// The expiry deadlines of the key (under `None`) and of its hash fields, in Unix milliseconds.
     pub deadlines: BTreeMap<Option<Vec<u8>>, i64>,
 }
 
 impl Entry {
-    /// Whether it is a stream that has lost entries, and remembers messages of idempotent producers.
+    /// Returns whether this is a stream that has had entries removed and still tracks messages from
+    /// idempotent producers.
     pub fn may_track_removed_entries(&self) -> bool {
         let number = |name| self.elements.iter().find_map(|it| it.strip_prefix(name));
         self.kind == "stream"
@@ -44,16 +47,17 @@ impl Entry {
     }
 }
 
-/// How far deadlines may differ: two servers run a command such as `EXPIRE` at different times.
+/// How much expiry deadlines may differ, given that the two servers run a command such as `EXPIRE`
+/// at slightly different times.
 #[derive(Default)]
 pub struct Tolerance {
-    /// Deadlines that were equal once, and must stay so.
+    /// Deadlines that matched exactly in an earlier comparison and must continue to do so.
     pub exact: BTreeSet<i64>,
     pub others: Duration,
 }
 
 impl Contents {
-    /// Reads the keys that the server lists, and those of `expected`.
+    /// Reads all keys that the server lists, as well as every key in `expected`.
     pub fn read(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
         retry("readable data", || {
             let contents = Contents::read_once(endpoint, expected)?;
@@ -98,7 +102,8 @@ impl Contents {
         self.keys.values().flat_map(|entry| entry.deadlines.values().copied())
     }
 
-    /// Fails unless `found`, which has this name, equals the model, which is `self`.
+    /// Fails unless `found` equals the model's contents, `self`. `name` identifies `found` in the
+    /// error message.
     pub fn require_same(&self, name: &str, found: &Contents, tolerance: &Tolerance) -> Result {
         let differences = self.differences(found, tolerance);
         if differences.is_empty() {
@@ -112,7 +117,7 @@ impl Contents {
         ))
     }
 
-    /// A line for each difference between the model, which is `self`, and `found`.
+    /// Returns one line for each difference between the model's contents, `self`, and `found`.
     fn differences(&self, found: &Contents, tolerance: &Tolerance) -> Vec<String> {
         let names: BTreeSet<&Name> = self.keys.keys().chain(found.keys.keys()).collect();
         let mut lines = Vec::new();
@@ -174,7 +179,7 @@ pub fn now() -> i64 {
 }
 
 fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)>> {
-    // Deadlines come first: a key that expires between the commands is then read again.
+    // Read the deadline first, so that a key that expires between the commands causes a retry.
     let headers =
         keys.iter().flat_map(|key| ["PEXPIRETIME ?", "TYPE ?"].map(|it| words_with(it, key)));
     let headers = client.require(&headers.collect::<Vec<Words>>())?;
@@ -184,7 +189,8 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
         let kind = text(&header[1]);
         let read = match kind.as_str() {
             "none" => continue,
-            // Servers encode a HyperLogLog differently. With two keys, the count is not stored.
+            // Compare HyperLogLogs by count, because servers encode them differently. Passing the
+            // key twice keeps `PFCOUNT` from caching the count in the value.
             "string" if key.windows(7).any(|it| it == b"counter") => "PFCOUNT ? ?",
             "string" => "GET ?",
             "list" => "LRANGE ? 0 -1",
@@ -208,7 +214,8 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
             "zset" => "ZCARD ?",
             _ => continue,
         };
-        // Redis counts fields that have expired until it removes them.
+        // Skip the length of keys with short-lived fields, because Redis counts expired fields
+        // until it removes them.
         if !key.windows(4).any(|it| it == b"soon") {
             let count = client.require(&[words_with(count, key)])?;
             entry.elements.push(format!("length {}", text(&count[0])));
@@ -230,7 +237,8 @@ fn read_field_deadlines(
         hash.elements().iter().step_by(2).filter_map(|it| Some(it.bytes()?.to_vec())).collect();
     let mut command = words_with(&format!("HPEXPIRETIME ? FIELDS {}", fields.len()), key);
     command.extend(fields.iter().cloned());
-    // Redis 7.0 lacks the command, and its error has no elements.
+    // Redis 7.0 lacks `HPEXPIRETIME`. Its error reply has no elements, so no deadlines are
+    // recorded.
     let reply = client.pipeline(&[command])?.remove(0);
     if fields.is_empty() || reply.elements().contains(&Value::Integer(-2)) {
         return Err(Failure::Disturbed("a field is listed, but does not exist".into()));
@@ -255,14 +263,15 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
         "list" => all.iter().map(text).collect(),
         "set" => sorted(all.iter().map(text).collect()),
         "hash" => sorted(all.chunks(2).map(|it| text(&it[0]) + "=" + &text(&it[1])).collect()),
-        // Releases print the same score with different numbers of digits.
+        // Normalize scores, because Redis versions print the same score with different numbers of
+        // digits.
         "zset" => {
             let score = |it: &Value| text(it).parse::<f64>().unwrap_or(f64::NAN) + 0.0;
             all.chunks(2).map(|it| format!("{}={}", text(&it[0]), score(&it[1]))).collect()
         }
         "stream" => stream_elements(value),
         "string" => vec![text(value)],
-        // Redis reorders the members of an object when it removes one.
+        // Sort object members, because Redis reorders them when one is removed.
         "ReJSON-RL" => match value.bytes().map(serde_json::from_slice::<serde_json::Value>) {
             Some(Ok(mut document)) => {
                 document.sort_all_objects();
@@ -270,7 +279,7 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
             }
             _ => vec![text(value)],
         },
-        // A payload, without the version of the server and the checksum.
+        // Compare other types by their `DUMP` payload, without the trailing version and checksum.
         _ => match value.bytes().and_then(<[u8]>::split_last_chunk::<10>) {
             Some((payload, _)) => vec![text(&Value::Bulk(payload.to_vec()))],
             None => vec![text(value)],
@@ -278,14 +287,16 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
     }
 }
 
-/// Leaves out what a Redis does not send to its own replicas: times, `entries-read`, and consumers
-/// that have read nothing. Only `XGROUP CREATECONSUMER` creates the consumer `idle`.
+/// Describes a stream for comparison, omitting the state that Redis does not send to its own
+/// replicas: timestamps, `entries-read`, and consumers that have read nothing. The consumer `idle`
+/// is included, because it is only ever created by `XGROUP CREATECONSUMER`.
 fn stream_elements(stream: &Value) -> Vec<String> {
     let mut lines: Vec<String> = stream.field("entries").elements().iter().map(text).collect();
     for name in ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"] {
         lines.push(format!("{name} {}", text(stream.field(name))));
     }
-    // Without producers, only Redis has these fields.
+    // Fall back to the defaults, because only Redis reports these fields for a stream without
+    // producers.
     for (name, unused) in [("idmp-duration", 100), ("idmp-maxsize", 100), ("iids-tracked", 0)] {
         let number = if let Value::Integer(number) = stream.field(name) { *number } else { unused };
         lines.push(format!("{name} {number}"));

@@ -1,7 +1,8 @@
-//! Which pairs of events and settings the runs have covered, and the drawing of scripts.
+//! Tracks which pairs of events and settings have been tested, and generates scripts that cover
+//! more of them.
 //!
-//! `(a, b)` is covered by a run without a failure in which the event `b` happens after the event
-//! `a`, or with the setting `a`. Two settings are covered by such a run that has both.
+//! A passing run covers the pair `(a, b)` if the event `b` happens after the event `a`, or under
+//! the setting `a`. It covers a pair of settings if it uses both.
 
 use std::collections::BTreeSet;
 
@@ -23,10 +24,10 @@ pub struct Coverage {
     missing: BTreeSet<Pair>,
 }
 
-/// What the command line demands of each script.
+/// The constraints that the command line places on each generated script.
 pub struct Demands {
     pub events: Vec<&'static Event>,
-    /// Each `setting=choice`.
+    /// The required settings, each in the form `setting=choice`.
     pub settings: Vec<String>,
     pub length: usize,
 }
@@ -65,7 +66,7 @@ impl Coverage {
         }
     }
 
-    /// The number of pairs that are not covered.
+    /// Returns the number of possible pairs that are not covered yet.
     pub fn missing(&self) -> usize {
         self.missing.len()
     }
@@ -87,7 +88,8 @@ impl Coverage {
         KINDS.into_iter().enumerate().map(line).collect()
     }
 
-    /// For each event and setting, the pairs that begin with it.
+    /// Formats a report that lists, for each event and setting, the covered, missing and impossible
+    /// pairs that start with it.
     pub fn details(&self) -> String {
         let covered = &self.possible - &self.missing;
         let sets =
@@ -106,15 +108,16 @@ impl Coverage {
         text
     }
 
-    /// Of `candidates` outlines, takes the one with most missing pairs. With one candidate, the
-    /// script depends only on the seed and the demands. `None` if the demands contradict each other.
+    /// Generates a script from whichever of `candidates` random outlines covers the most missing
+    /// pairs. With a single candidate, the script depends only on `seed` and `demands`. Returns
+    /// `None` if the constraints contradict each other.
     pub fn draw(&self, seed: u64, demands: &Demands, candidates: usize) -> Option<Script> {
         let mut random = Rng::with_seed(seed);
         let outlines =
             (0..candidates).filter_map(|_| self.outline(&mut random, demands, candidates));
         let (configuration, mut events) = outlines.max_by_key(|it| self.gain(&it.0, &it.1))?;
         if candidates > 1 {
-            // An event that adds no pair only takes time.
+            // Drop events that cover no new pair, because they only make the run longer.
             let gain = self.gain(&configuration, &events);
             for at in (0..events.len()).rev() {
                 let shorter = [&events[..at], &events[at + 1..]].concat();
@@ -135,7 +138,8 @@ impl Coverage {
         demands: &Demands,
         candidates: usize,
     ) -> Option<(Configuration, Vec<&'static Event>)> {
-        // A steered outline has a missing pair for sure, so the last pairs need few runs.
+        // When steering, start from a missing pair so that it is sure to be covered. Otherwise the
+        // last few pairs would take many runs.
         let goal = (candidates > 1).then(|| random.choice(&self.missing)).flatten();
         let goal: Vec<&str> = goal.into_iter().flat_map(|it| [&it.0[..], &it.1]).collect();
         let first: Vec<&'static Event> = goal.iter().filter_map(|it| find(it).ok()).collect();
@@ -159,7 +163,8 @@ impl Coverage {
                 let is_missing =
                     |first: &&&str| self.missing.contains(&(first.to_string(), event.name.into()));
                 let is_new = events.iter().all(|it| it.name != event.name);
-                // An event also prepares the pairs that begin with it.
+                // Give an event some credit if it starts a missing pair, which a later event can
+                // then complete.
                 let start = (event.name.to_owned(), String::new());
                 let opens = self.missing.range(start..).next().is_some_and(|it| it.0 == event.name);
                 let covers = |first: &&&str| {
@@ -179,7 +184,7 @@ impl Coverage {
     }
 }
 
-/// The position in `KINDS`.
+/// Returns the index of the pair's category in `KINDS`.
 fn kind(pair: &Pair) -> usize {
     usize::from(pair.0.contains('=')) + usize::from(pair.1.contains('='))
 }

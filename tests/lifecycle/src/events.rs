@@ -1,7 +1,8 @@
-//! The table of events. A feature joins the test with a row here.
+//! The table of lifecycle events. To include a feature in the test, add a row here.
 //!
-//! An event gets some commands, and sends them where they test it best: before a restart, or to the
-//! Redis that we follow. After it, `World::check` compares our site with the model.
+//! Each event receives a batch of commands and sends them wherever they exercise it best, such as
+//! just before a restart, or to the Redis that the site is replicating from. Afterwards,
+//! `World::check` compares the site with the model.
 
 mod backups;
 mod cluster;
@@ -23,7 +24,8 @@ type Action = fn(&mut World<'_>, &[String]) -> Result;
 
 pub struct Event {
     pub name: &'static str,
-    /// Conditions on the settings, such as `topology!=single`.
+    /// Conditions that the settings must meet for the event to be possible, such as
+    /// `topology!=single`.
     pub needs: &'static [&'static str],
     pub action: Action,
     pub own_keys: OwnKeys,
@@ -32,15 +34,16 @@ pub struct Event {
     pub is_in_fixed_seeds: bool,
 }
 
-/// What an event does to the [filters](crate::filters) and [documents](crate::indexes) that only our site has.
+/// How an event affects the [filters](crate::filters) and [documents](crate::indexes) that exist
+/// only on the site under test and not in the model.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OwnKeys {
     Kept,
-    /// The limit of memory leaves no room for the filters.
+    /// Only the documents are kept, because the memory limit leaves no room for the filters.
     OnlyDocuments,
     /// The filters are removed, and the eviction policy may remove documents.
     Evictable,
-    /// A Redis replaces or loads our data.
+    /// Filters and documents are both lost, because a Redis replaces or loads the site's data.
     Lost,
 }
 
@@ -53,7 +56,8 @@ const CLUSTER: &[&str] = &["topology!=single"];
 const FILED: &[&str] = &["search-buffer=tiny"];
 const UNSHARDED: &[&str] = &["topology!=sharded"];
 
-/// Only sends its commands. It begins each run, and is not counted in pairs.
+/// An event that only sends its commands. It is the first step of every run and does not count
+/// towards pair coverage.
 pub static WRITE: Event = event("write", &[], |world, lines| world.write(lines));
 
 pub static EVENTS: &[Event] = &[
@@ -73,7 +77,7 @@ pub static EVENTS: &[Event] = &[
     event("corrupt-index-files", FILED, index_files::corrupt),
     event("put-back-index-files", FILED, index_files::put_back),
     event("fill-index-disk", FILED, index_files::fill_disk),
-    // Backups would have the lost writes, too.
+    // This event requires backups to be off, because they would still contain the lost writes.
     event(
         "lose-log-below-index",
         &["search-buffer=tiny", "topology=single", "backup-to=no"],

@@ -1,4 +1,4 @@
-//! Why a run ends early, and waiting for a condition.
+//! The ways in which a run can fail, and helpers for retrying until a condition holds.
 
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
@@ -10,20 +10,21 @@ pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 #[derive(Debug)]
 pub enum Failure {
-    /// The data differs, a server has panicked or ended unasked, or
-    /// an operation that must succeed has failed.
+    /// A genuine failure: the data differs, a server panicked or exited unexpectedly, or a required
+    /// operation failed.
     Fault(String),
-    /// The outcome is unknown, as after an election that no event asked for. The run is repeated.
+    /// A transient disturbance, such as an unplanned election, left the outcome unknown. The run is
+    /// repeated.
     Disturbed(String),
 }
 
 impl Failure {
-    /// Makes `retry` try again.
+    /// Converts this failure into a transient one, so that `retry` tries again.
     pub fn transient(self) -> Failure {
         Failure::Disturbed(self.to_string())
     }
 
-    /// Puts what was being done before the message.
+    /// Prefixes the message with the activity that failed.
     pub fn during(self, activity: &str) -> Failure {
         match self {
             Failure::Fault(text) => Failure::Fault(format!("{activity}: {text}")),
@@ -55,7 +56,7 @@ pub fn fault<T>(text: impl Into<String>) -> Result<T> {
     Err(Failure::Fault(text.into()))
 }
 
-/// Repeats `attempt` as long as it is disturbed. The timeout is a fault.
+/// Repeats `attempt` while it fails transiently. Reaching the timeout counts as a genuine failure.
 pub fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let begun = Instant::now();
     loop {
@@ -76,7 +77,8 @@ pub fn eventually(goal: &str, mut condition: impl FnMut() -> Result<bool>) -> Re
     retry(goal, || condition()?.then_some(()).ok_or(Failure::Disturbed("not yet".into())))
 }
 
-/// Gives a fault time to appear. On a busy machine it may be missed, but is never invented.
+/// Sleeps to give a bug time to show itself. On a busy machine the bug may be missed, but the test
+/// never fails spuriously.
 pub fn linger(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
 }

@@ -1,11 +1,12 @@
-//! Bloom filters that only our site has, so that they are checked without a module in the model.
+//! Checks Bloom filters that exist only on the site under test, so that the model does not need the
+//! Bloom module.
 //!
 //! ```text
 //!  add items, and note the replies ─▶ an event ─▶ all items are found, and the replies are the same
 //! ```
 //!
-//! A Redis without the module can neither keep nor load them. So they are removed before an event
-//! that involves one, and begin again afterwards.
+//! A Redis without the module can neither store nor load these filters. They are therefore removed
+//! before any event that involves a Redis, and recreated afterwards.
 
 use crate::client::{Client, Words, text, words};
 use crate::events::OwnKeys;
@@ -13,25 +14,27 @@ use crate::failure::{Result, fault, retry};
 use crate::script::Step;
 use crate::site::Endpoint;
 
-/// Each key, and its first capacity. The small filter grows by layers; the large one has chunks.
+/// The key and initial capacity of each filter. The small filter grows by adding layers, and the
+/// large one is stored in chunks.
 const FILTERS: [(&str, usize); 2] = [("{a}small-filter", 30), ("{b}large-filter", 20_000)];
 const ITEMS_OF_STEP: usize = 40;
 
-/// Whether the model lacks this key on purpose.
+/// Returns whether `key` is one of the Bloom filters that are deliberately absent from the model.
 pub fn is_own(key: &[u8]) -> bool {
     FILTERS.iter().any(|(name, _)| name.as_bytes() == key)
 }
 
 #[derive(Default)]
 pub struct Filters {
-    /// Each filter has the numbers below this one. 0 if there are no filters.
+    /// Number of items in each filter, which are the integers below this value. Zero means that the
+    /// filters do not exist.
     items: usize,
     /// The result of [`describe`] after the last addition.
     replies: Vec<String>,
 }
 
 impl Filters {
-    /// Adds items, or removes the filters if they cannot survive the step.
+    /// Adds items to the filters before a step, or removes the filters if they cannot survive it.
     pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
         if step.own_keys() != OwnKeys::Kept {
             if std::mem::take(self).items > 0 {
@@ -74,7 +77,7 @@ fn describe(client: &mut Client) -> Result<Vec<String>> {
     Ok(client.require(&commands)?.iter().map(text).collect())
 }
 
-/// The command for each filter, with its key instead of `?`.
+/// Builds one command per filter from `line`, substituting the filter's key for `?`.
 fn each(line: &str) -> Vec<Words> {
     FILTERS.iter().map(|(key, _)| words(&line.replace('?', key))).collect()
 }

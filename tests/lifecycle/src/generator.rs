@@ -1,4 +1,4 @@
-//! Draws the commands of an event from `commands.txt`.
+//! Generates the random commands for each event from the patterns in `commands.txt`.
 
 use fastrand::Rng;
 
@@ -6,12 +6,12 @@ use crate::modules;
 use crate::settings::Configuration;
 
 const TABLE: &str = include_str!("commands.txt");
-/// The families of most pipelines.
+/// The command families from which most pipelines are generated.
 const TYPES: [&str; 12] = [
     "string", "list", "set", "hash", "hash", "zset", "zset", "stream", "stream", "counter",
     "lexical", "geo",
 ];
-/// Hash tags of different shards. The keys of a line share one.
+/// Hash tags that map to different shards. All keys on one script line use the same tag.
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 const DATABASES: [&str; 4] = ["0", "0", "1", "3"];
 
@@ -31,7 +31,7 @@ fn rows() -> impl Iterator<Item = Row> {
     })
 }
 
-/// Whether the table has a row for a command such as `set` or `xgroup|create`.
+/// Returns whether the pattern table has a row for a command such as `set` or `xgroup|create`.
 pub fn has_row(command: &str) -> bool {
     rows().any(|row| {
         let mut words = row.pattern.split(' ');
@@ -63,14 +63,16 @@ impl<'a> Generator<'a> {
         };
         let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
         let of_modules = rows.iter().filter(|row| row.condition.is_some_and(modules::is_named_by));
-        // Once for each row: a run with modules is mainly about their types.
+        // List a module's family once per row to weight it heavily, because a run with modules
+        // mainly tests their types.
         let mut families: Vec<_> =
             TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
         families.extend(rows.iter().map(|row| row.family).find(|family| *family == "producer"));
         Generator { random, rows, families, family: "", tag: "", last_key: String::new(), large: 0 }
     }
 
-    /// Some commands of each type in each database, as the first data of a run.
+    /// Generates the initial data for a run, with a burst of commands for each type, spread across
+    /// the databases.
     pub fn first_pipeline(&mut self) -> Vec<String> {
         let mut lines = vec![self.fill("FUNCTION LOAD library")];
         for family in self.families.clone() {
@@ -91,7 +93,8 @@ impl<'a> Generator<'a> {
             for (family, rarity) in [("soon", 4), ("server", 10), ("huge", 40)] {
                 if self.random.u8(..rarity) == 0 {
                     self.family = family;
-                    // The one huge key is in database 0, so that the data stays below `maxmemory`.
+                    // Always put the huge key in database 0, so that only one exists and the data
+                    // stays below `maxmemory`.
                     lines.extend((family == "huge").then(|| "SELECT 0".to_owned()));
                     lines.push(self.line_of(family));
                 }
@@ -100,7 +103,7 @@ impl<'a> Generator<'a> {
         lines
     }
 
-    /// Commands on one type, without short deadlines.
+    /// Generates a few commands on a single data type, none of which sets a short TTL.
     pub fn few_commands(&mut self) -> Vec<String> {
         let family = self.pick(&TYPES);
         let mut lines = Vec::new();
@@ -108,14 +111,15 @@ impl<'a> Generator<'a> {
         lines
     }
 
-    /// Commands on a few keys of one family.
+    /// Appends `count` random commands that operate on a few keys of one family.
     fn burst(&mut self, family: &'static str, count: usize, lines: &mut Vec<String>) {
         (self.family, self.tag) = (family, self.pick(&TAGS));
         self.large = self.pick(&[5, 20, 100, 140, 600]);
         lines.push(self.fill("SELECT database"));
         for _ in 0..count {
             let line = self.line();
-            // The model gets `SREM` for `SPOP`, which needs a reply of its own.
+            // `SPOP` cannot be nested, because its own reply is needed to build the equivalent
+            // `SREM` for the model.
             let can_nest = !line.contains(" ; ") && !line.starts_with("SPOP");
             lines.push(match self.random.u8(..20) {
                 0 if can_nest => format!("MULTI ; {line} ; {} ; EXEC", self.line_of("any")),
@@ -127,7 +131,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Reads all of a large collection while earlier writes to it are still uncommitted.
+    /// Appends commands that copy a whole large collection while earlier writes to it are still
+    /// uncommitted.
     fn copies(&mut self, lines: &mut Vec<String>) {
         (self.family, self.tag) =
             (self.pick(&["zset", "zset", "hash", "set", "list"]), self.pick(&TAGS));
@@ -136,7 +141,8 @@ impl<'a> Generator<'a> {
         let tag = self.tag;
         lines.push("SELECT 0".into());
         lines.push(self.fill(&format!("RESTORE large 0 {family}-dump REPLACE")));
-        // The filler decides where in the copy a batch becomes full.
+        // A filler of random size varies the point during the copy at which the write batch fills
+        // up.
         let count = self.random.usize(1000..8000);
         lines.push(format!("DEL {tag}filler ; SADD {tag}filler @members:0:{count}"));
         let change = match family {
@@ -165,7 +171,7 @@ impl<'a> Generator<'a> {
                 || !row.pattern.starts_with("COPY")
         });
         let patterns: Vec<&str> = rows.map(|row| row.pattern).collect();
-        // The first row of a family creates its keys.
+        // Favor the first row of a family, because it creates the family's keys.
         let is_first = family != "any" && family != "soon" && self.random.u8(..5) == 0;
         let pattern = if is_first { patterns[0] } else { self.pick(&patterns) };
         self.fill(pattern)

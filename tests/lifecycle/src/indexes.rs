@@ -1,11 +1,13 @@
-//! Search indexes of our site. After each event, their answers must be those of brute force.
+//! Checks the site's search indexes by comparing their results with a brute-force scan of the model
+//! after each event.
 //!
-//! The model has no search, but it gets the definitions as the libraries of an RDB file. So these must survive each
-//! event, also if the data comes back from a Redis. Only after a flush they are created again. Before each step, one
-//! index is created, changed or dropped.
+//! The model has no search support, but it stores the index definitions as function libraries,
+//! which is how an RDB file represents them. The definitions must therefore survive every event,
+//! even one in which the data comes back from a Redis, and are recreated only after a flush. Before
+//! each step, one index is created, altered or dropped.
 //!
-//! Without its module the model has no JSON, so our site gets some documents of its own, as it gets
-//! [filters](crate::filters).
+//! Without the JSON module the model cannot store JSON, so the site gets a few documents of its
+//! own, just as it gets [filters](crate::filters).
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ const DEFINITIONS: [&str; 3] = [
     "FT._CREATEIFNX json ON JSON SCHEMA $.id AS id NUMERIC",
     "FT._ALIASADDIFNX documents json",
 ];
-/// The life of one index. Each command has the names that then exist, and whether the field `count` does.
+/// A cycle of changes to one index. Each entry gives the command, the index names and aliases that
+/// exist afterwards, and whether `count` is then indexed.
 const CHANGES: [(&str, &[&str], Count); 6] = [
     ("FT._CREATEIFNX changing SCHEMA m1 TAG", &["changing"], Count::Absent),
     ("FT._ALTERIFNX changing SCHEMA ADD count NUMERIC", &["changing"], Count::Indexed),
@@ -43,30 +46,31 @@ enum Count {
     Indexed,
 }
 
-/// The fields of [`struct@Hash`].
+/// The hash fields that are read into a [`struct@Hash`].
 const FIELDS: &str = "m1 m2 count a vector";
 const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json", "{c}own-json"];
-/// The vector whose neighbours are searched.
+/// The query vector for the nearest-neighbour search.
 const CENTER: &str = "ab";
 
-/// Whether the model lacks this key on purpose.
+/// Returns whether `key` is one of the JSON documents that are deliberately absent from the model.
 pub fn is_own(key: &[u8]) -> bool {
     OWN_DOCUMENTS.iter().any(|name| name.as_bytes() == key)
 }
 
-/// Whether this library is a definition. A Redis lists it, and our servers do not.
+/// Returns whether `library` encodes an index definition. Redis includes such libraries in
+/// `FUNCTION LIST`, but Aryavarth does not.
 pub fn is_definition(library: &str) -> bool {
     library.starts_with("aryavarth_index_")
 }
 
-/// The member `id` of each JSON document.
+/// Maps the key of each JSON document to the value of its `id` member.
 type Documents = BTreeMap<String, f64>;
 
 #[derive(Default)]
 pub struct Indexes {
     own_documents: Documents,
     steps: usize,
-    /// Number of [`CHANGES`] since the last flush.
+    /// Number of [`CHANGES`] applied since the last flush.
     changes: usize,
 }
 
@@ -75,14 +79,15 @@ struct Hash {
     tags: Vec<u8>,
     text: Vec<u8>,
     count: Option<f64>,
-    /// The field that the family `soon` lets expire.
+    /// The value of the hash field to which the `soon` command family gives a short TTL.
     expiring: Option<f64>,
-    /// The squared distance of its vector from [`CENTER`].
+    /// The squared distance between the hash's vector and [`CENTER`].
     distance: Option<i64>,
 }
 
 impl Indexes {
-    /// Changes the own documents, or removes them if they cannot survive the step.
+    /// Applies the next index change and updates the site-only documents, or removes them if they
+    /// cannot survive the step.
     pub fn prepare(&mut self, world: &World<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;
@@ -96,7 +101,8 @@ impl Indexes {
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
                 self.own_documents.insert(key.to_owned(), id as f64);
-                // It stays one record, is divided by the change, or is divided at once.
+                // Depending on its size, the document stays a single record, is split by the
+                // following update, or is split immediately.
                 let document = crate::arguments::document([0, 100, 600][id % 3]);
                 commands.push(words(&format!("JSON.SET {key} $ {document}")));
                 commands.push(words(&format!("JSON.SET {key} $.id {id}")));
@@ -105,7 +111,8 @@ impl Indexes {
         world.site.endpoint().connect()?.require(&commands).map(drop)
     }
 
-    /// Called after `World::check`, which waits for short deadlines.
+    /// Compares search results with a scan of the model. Call this after `World::check`, which
+    /// waits for imminent deadlines to pass.
     pub fn check(&mut self, world: &World<'_>, step: &Step) -> Result {
         if step.lines.iter().any(|line| line.contains("FLUSH")) {
             define(world, &["FT._DROPINDEXIFX changing"])?;
@@ -123,7 +130,7 @@ impl Indexes {
             searches(&hashes, &documents).into_iter().unzip();
         let found = retry("the searches", || world.site.endpoint().connect()?.require(&searches))?;
         compare(&searches, &wanted, &found)?;
-        // Each node has its own index. A follower may lag.
+        // Query every node, because each has its own index, and retry because a follower may lag.
         for at in
             (0..world.site.nodes.len()).filter(|_| world.configuration.has("topology=replicated"))
         {
@@ -144,7 +151,7 @@ impl Indexes {
         Ok(())
     }
 
-    /// Checks that the last of [`CHANGES`] has survived the step.
+    /// Checks that the most recently applied entry of [`CHANGES`] has survived the step.
     fn check_changing(&self, world: &World<'_>, hashes: &[Hash]) -> Result {
         let (change, names, count) = CHANGES[(self.changes + CHANGES.len() - 1) % CHANGES.len()];
         let counted = hashes.iter().filter(|it| it.count.is_some()).count().to_string();
@@ -185,7 +192,8 @@ fn compare(searches: &[Words], wanted: &[Vec<String>], found: &[Value]) -> Resul
     Ok(())
 }
 
-/// Creates the lasting indexes, sends further commands, and gives the model the same definitions.
+/// Ensures that the permanent indexes exist, applies `changes`, and copies the resulting
+/// definitions to the model.
 fn define(world: &World<'_>, changes: &[&str]) -> Result {
     let dump = retry("the definitions", || {
         let mut client = world.site.endpoint().connect()?;
@@ -201,7 +209,8 @@ fn define(world: &World<'_>, changes: &[&str]) -> Result {
     model.require(&commands).map(drop)
 }
 
-/// The library that stands for an element of `FT._DUMP`. Our definitions need no escapes.
+/// Returns the source of the function library that encodes one definition from `FT._DUMP`. The
+/// test's definitions need no escaping.
 fn library_of(definition: &Value) -> Option<String> {
     let words = definition.elements().iter().filter_map(Value::bytes);
     let words: Vec<_> = words.map(String::from_utf8_lossy).collect();
@@ -217,12 +226,12 @@ fn library_of(definition: &Value) -> Option<String> {
     ))
 }
 
-/// A key, or the last value of a list of fields.
+/// Formats one element of a search reply: either a key, or the last value in a list of fields.
 fn row(reply: &Value) -> String {
     text(reply.elements().last().unwrap_or(reply))
 }
 
-/// Each search, with its keys or its distances.
+/// Returns the search commands to run, each with its expected keys or distances.
 fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(Words, Vec<String>)> {
     let search = |index: &str, query: &str, options: &str| {
         let line = format!("FT.SEARCH {index} ? {options} LIMIT 0 10000 DIALECT 2 TIMEOUT 0");
@@ -256,12 +265,13 @@ fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(Words, Vec<String>)>
     ]
 }
 
-/// Commas separate both the tags and the words in `commands.txt`.
+/// Returns whether the comma-separated `list` contains `word`. `commands.txt` uses commas in both
+/// tag and text fields.
 fn has(list: &[u8], word: &[u8]) -> bool {
     list.split(|byte| *byte == b',').any(|it| it == word)
 }
 
-/// The hashes and the JSON documents in database 0 of the model.
+/// Reads the hashes and JSON documents in database 0 of the model.
 fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
     let keys = model.call("KEYS *")?;
     let each = |line: &str| -> Vec<Words> {
@@ -271,7 +281,7 @@ fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
     let bytes = |value: &Value| value.bytes().unwrap_or_default().to_vec();
     let mut hashes = Vec::new();
     let mut documents = Documents::new();
-    // Keys of other types give errors.
+    // Keys of other types produce error replies, which are skipped below.
     let fields = model.pipeline(&each(&format!("HMGET ? {FIELDS}")))?;
     let ids = model.pipeline(&each("JSON.GET ? .id"))?;
     for ((key, fields), id) in keys.elements().iter().zip(fields).zip(ids) {

@@ -1,5 +1,10 @@
-//! The lifecycle test: real processes get the same random commands as a real Redis, and events such
-//! as restarts, moves and backups in between. After each event, both must have the same data.
+//! The lifecycle test, which checks that data survives restarts, migrations, backups and similar
+//! operational events.
+//!
+//! The test sends the same random commands to real Aryavarth processes (the "site") and to a real
+//! Redis (the "model"). Between batches of commands, the site goes through an event. For example,
+//! it is backed up and then replaced by a new site restored from that backup. After every event,
+//! the site and the model must contain the same data.
 //!
 //! ```text
 //!  settings.rs ─┐                        ┌─▶ our site ─┐
@@ -7,7 +12,10 @@
 //!  commands.txt ┘                        └─▶ model ────┘
 //! ```
 //!
-//! With `--procedures`, Redis gets the events too: see `procedure.rs`.
+//! Scripts are generated to cover pairs of events and settings. A failing script is shrunk and
+//! saved so that it can be replayed.
+//!
+//! With `--procedures`, Redis goes through the events too: see `procedure.rs`.
 
 #![allow(clippy::disallowed_methods, reason = "it drives real processes, with real files and time")]
 #![allow(clippy::print_stdout, reason = "its output is the report")]
@@ -46,57 +54,61 @@ use crate::script::Script;
 use crate::settings::Configuration;
 use crate::world::Programs;
 
-/// The choices of the setting `model`, and the variables that name their directories.
+/// The choices for the `model` setting, each with the environment variable that names its
+/// installation directory.
 const MODELS: [(&str, &str); 3] =
     [("redis-8.8", "REDIS_8_8"), ("valkey-9.1", "VALKEY_9_1"), ("redis-7.0", "REDIS_7_0")];
-/// How many outlines of scripts are drawn to steer a run towards missing pairs.
+/// Number of candidate script outlines to generate when steering a run towards uncovered pairs.
 const CANDIDATES: usize = 12;
 /// The lowest seed that is chosen at random. Those below it are the fixed seeds.
 const FIRST_FRESH_SEED: u64 = 1 << 20;
 
-/// Compare our servers with a real Redis across restarts, moves, backups and changes of settings
+/// Compare Aryavarth with a real Redis across restarts, migrations, backups and configuration
+/// changes
 ///
-/// The variables REDIS_8_8, VALKEY_9_1 and REDIS_7_0 name directories with a `redis-server`.
-/// REDIS_MODULES may list the files of modules, whose types then take part.
+/// The environment variables REDIS_8_8, VALKEY_9_1 and REDIS_7_0 must name directories that contain
+/// a `redis-server`. REDIS_MODULES may list module files, whose data types are then tested too.
 #[derive(Parser)]
 struct Options {
-    /// Directory of `aryavarth` and `aryavarth-server` [default: that of this program]
+    /// Directory containing `aryavarth` and `aryavarth-server` [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Take the steps of an operator with Redis too: seeds and scripts are then procedures
+    /// Run operator procedures against both Aryavarth and Redis; seeds and scripts then describe
+    /// procedures
     #[arg(long, conflicts_with_all = ["all_pairs", "event", "without", "list_pairs"])]
     procedures: bool,
-    /// Run these seeds, without B [default: fresh ones]
+    /// Run the seeds from A up to but not including B [default: random seeds]
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     seeds: Option<Range<u64>>,
-    /// Begin no run after this time, unless --all-pairs needs it [default: 1, without --seeds]
+    /// Start no new run after this many minutes, unless --all-pairs needs more [default: 1, or no
+    /// limit with --seeds]
     #[arg(long)]
     minutes: Option<f64>,
-    /// Prefer pairs that are not covered, and fail unless all are covered in the end
+    /// Prefer uncovered pairs of events and settings, and fail unless all pairs end up covered
     #[arg(long, conflicts_with_all = ["event", "without", "setting"])]
     all_pairs: bool,
-    /// Run these scripts instead of seeds
+    /// Replay these script files instead of generating scripts from seeds
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["seeds", "minutes", "all_pairs"])]
     replay: Vec<PathBuf>,
-    /// Draw only these events
+    /// Use only these events in generated scripts
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = events::find)]
     event: Vec<&'static Event>,
-    /// Never draw these events
+    /// Exclude these events from generated scripts
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = events::find)]
     without: Vec<&'static Event>,
-    /// Give each run these settings, such as topology=single
+    /// Use these settings in every run, for example topology=single
     #[arg(long, value_name = "NAME=CHOICE", value_delimiter = ',')]
     setting: Vec<String>,
     /// Number of events in a run, or of episodes in a procedure
     #[arg(long, default_value_t = 12)]
     length: usize,
-    /// Number of runs at the same time
+    /// Number of runs to execute concurrently
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// End after this many failures
+    /// Stop after this many failures
     #[arg(long, default_value_t = 1)]
     max_failures: usize,
-    /// Time for shrinking a failure
+    /// Seconds to spend shrinking a failing script
     #[arg(long, default_value_t = 120)]
     shrink_seconds: u64,
     /// List each pair as covered, missing or impossible
@@ -109,15 +121,16 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     range.filter(|range| !range.is_empty()).ok_or("expected a range such as 0..10".into())
 }
 
-/// What the jobs share.
+/// The coverage and results shared by the concurrent jobs.
 struct Progress {
     coverage: Coverage,
-    /// Also has the runs that have only begun, so that two jobs do not aim at the same pairs.
+    /// Coverage that includes runs still in progress, so that two jobs do not target the same
+    /// pairs.
     planned: Coverage,
     seeds: Range<u64>,
     passed: usize,
     failed: usize,
-    /// The logs of disturbed attempts.
+    /// The log directories of attempts that hit a transient failure and were repeated.
     repeated: Vec<PathBuf>,
 }
 
@@ -219,7 +232,7 @@ impl Test {
         Ok(())
     }
 
-    /// Whether the time for new runs is over.
+    /// Returns whether the time limit for starting new runs has passed.
     fn is_late(&self, begun: Instant) -> bool {
         let default = if self.options.seeds.is_some() { f64::MAX } else { 1.0 };
         begun.elapsed().as_secs_f64() / 60.0 > self.options.minutes.unwrap_or(default)
@@ -284,7 +297,7 @@ impl Test {
         }
     }
 
-    /// Runs a script, and reports the result.
+    /// Runs a script, reports the result, and returns whether it passed.
     fn passes(&self, name: &str, script: &impl Scenario) -> bool {
         let begun = Instant::now();
         let mut repeated = Vec::new();

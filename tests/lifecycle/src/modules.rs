@@ -1,7 +1,8 @@
-//! The modules that each Redis loads, so that it is a model for module types.
+//! The modules that every Redis in the test loads, so that it can serve as the model for their data
+//! types.
 //!
-//! The variable `REDIS_MODULES` lists their files, like `PATH`. A row of `commands.txt` with the condition
-//! `[NAME.so]` is drawn only if there is such a file.
+//! The `REDIS_MODULES` environment variable lists the module files in the same format as `PATH`. A
+//! row of `commands.txt` with the condition `[NAME.so]` is used only if that file is listed.
 
 use std::env;
 use std::path::PathBuf;
@@ -18,7 +19,8 @@ pub fn is_loaded(name: &str) -> bool {
     files().iter().any(|file| file.ends_with(name))
 }
 
-/// Values of module types are compared by `DUMP`, which only Redis would compress.
+/// Returns the Redis configuration that loads the modules. It also disables RDB compression,
+/// because module values are compared by their `DUMP` payloads, which only Redis would compress.
 pub fn redis_settings() -> String {
     let lines = |file: PathBuf| format!("loadmodule {}\nrdbcompression no\n", file.display());
     files().into_iter().map(lines).collect()

@@ -1,5 +1,6 @@
-//! Redis as the model of a procedure: an operator does the same steps to real Redis servers and to
-//! ours, with the same arguments and files. After each step, both must serve the same.
+//! Tests operator procedures against Redis. The same steps, with the same arguments and files, are
+//! applied to real Redis servers and to Aryavarth servers. After each step, both sides must serve
+//! the same data.
 //!
 //! ```text
 //!  procedures/*.txt ─┐            ┌─▶ side of Redis ─┐
@@ -36,7 +37,8 @@ impl Scenario for Procedure {
         trial.finish()
     }
 
-    /// Removes steps and the commands of writes, as long as the last step fails in the same way.
+    /// Shrinks a failing procedure by removing steps and write commands, as long as its last step
+    /// still fails in the same way.
     fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Procedure, Report) {
         let kind = kind_of(&report);
         let end = Instant::now() + time;
@@ -61,7 +63,8 @@ impl Scenario for Procedure {
     }
 }
 
-/// The first line of the failure, without the numbers of writes and ports.
+/// Returns the first line of the failure without write numbers or ports, so that failures can be
+/// compared.
 fn kind_of(report: &Report) -> String {
     let text = report.failure.to_string();
     text.lines().next().unwrap_or_default().replace(|it: char| !it.is_alphabetic(), "")

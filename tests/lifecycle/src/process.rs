@@ -1,4 +1,5 @@
-//! Real processes: servers that end with their handle, and runs of the command line.
+//! Runs real processes: servers that are killed when their handle is dropped, and one-off
+//! command-line programs.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -18,14 +19,16 @@ pub fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-/// A server of either kind. Its settings are in `DIR.conf`, and its log is `DIR.log`.
+/// A Redis or Aryavarth server process. For the data directory `DIR`, its configuration is in
+/// `DIR.conf` and its log in `DIR.log`.
 pub struct Server {
     pub port: u16,
     pub dir: PathBuf,
-    /// Arguments after the file of settings.
+    /// Command-line arguments that follow the path of the configuration file.
     pub arguments: Vec<String>,
     pub environment: Vec<(&'static str, PathBuf)>,
-    /// Whether a start drops its files from the page cache, so that requests need the disk.
+    /// Whether to evict the server's files from the page cache at startup, so that requests have to
+    /// read from disk.
     pub starts_cold: bool,
     pub program: PathBuf,
     log: Log,
@@ -33,7 +36,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `settings` are lines of a `redis.conf`. The server is not started.
+    /// Prepares a server without starting it. `settings` contains lines for its `redis.conf`.
     pub fn new(program: PathBuf, dir: &Path, settings: &str) -> Result<Server> {
         fs::create_dir_all(dir)?;
         let server = Server {
@@ -50,7 +53,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Replaces the file of settings.
+    /// Rewrites the server's configuration file with `settings`.
     pub fn configure(&self, settings: &str) -> Result {
         let place = format!("port {}\nbind 127.0.0.1\ndir {}\n", self.port, self.dir.display());
         Ok(fs::write(self.dir.with_extension("conf"), place + settings + "\n")?)
@@ -59,12 +62,13 @@ impl Server {
     pub fn spawn(&mut self) -> Result {
         self.drop_pages_if_cold();
         let mut command = Command::new(&self.program);
-        // Under this name, our server takes the arguments of Redis.
+        // When invoked as `redis-server`, Aryavarth accepts the same arguments as Redis.
         command.arg0("redis-server");
         command.arg(self.dir.with_extension("conf")).args(&self.arguments);
         command.envs(self.environment.iter().cloned());
         self.process = Some(Process::spawn(&mut command, &self.log)?);
-        // An event may expect that the server refuses to start, which `check_start` reports.
+        // Allow an exit for now, because an event may expect the server to refuse to start.
+        // `check_start` reports that case.
         self.allow_exit();
         Ok(())
     }
@@ -76,7 +80,8 @@ impl Server {
             Ok(info(self.port, "loading")? != "1")
         })?;
         self.process.iter().for_each(Process::forbid_exit);
-        // Recovery has read the end of the log again.
+        // Evict the files again, because recovery has brought the end of the log back into the page
+        // cache.
         self.drop_pages_if_cold();
         Ok(())
     }
@@ -92,7 +97,8 @@ impl Server {
         self.await_start()
     }
 
-    /// Returns the last line of the log if the server refuses to start, with an exit code that says so.
+    /// Starts the server. If it refuses to start and exits with a nonzero code, returns the last
+    /// line of its log.
     pub fn try_start(&mut self) -> Result<Option<String>> {
         let Err(failure) = self.start() else { return Ok(None) };
         match self.process.as_ref().and_then(Process::status).and_then(|status| status.code()) {
@@ -101,7 +107,8 @@ impl Server {
         }
     }
 
-    /// `signal` is an option of `kill`, such as `-STOP`.
+    /// Sends a signal to the server. `signal` is written as for the `kill` command, such as
+    /// `-STOP`.
     pub fn signal(&self, signal: &str) {
         self.process.iter().for_each(|process| process.signal(signal));
     }
@@ -118,7 +125,7 @@ impl Server {
         }
     }
 
-    /// A graceful shutdown, which must succeed.
+    /// Shuts the server down with `SIGTERM`, and fails unless it exits successfully.
     pub fn stop(&mut self) -> Result {
         self.signal("-TERM");
         self.await_end()
@@ -134,7 +141,7 @@ impl Server {
         }
     }
 
-    /// Waits for the end of a graceful shutdown, which must succeed.
+    /// Waits for a graceful shutdown to finish, and fails unless the server exits successfully.
     pub fn await_end(&mut self) -> Result {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         succeeded("shutdown", process.await_end(), &self.log.end())
@@ -149,7 +156,8 @@ impl Server {
     }
 }
 
-/// Drops all files below `dir` from the page cache. Skips those that a server removes meanwhile.
+/// Evicts all files under `dir` from the page cache, skipping any that a server deletes
+/// concurrently.
 fn drop_pages(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     for path in entries.flatten().map(|entry| entry.path()).filter(|path| !path.is_symlink()) {
@@ -158,7 +166,7 @@ fn drop_pages(dir: &Path) {
         } else if path.is_file()
             && let Ok(file) = fs::File::open(&path)
         {
-            // The kernel keeps pages that are not written yet.
+            // Sync first, because the kernel does not evict dirty pages.
             let _ = file.sync_data();
             #[cfg(target_os = "linux")]
             let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
@@ -166,7 +174,7 @@ fn drop_pages(dir: &Path) {
     }
 }
 
-/// Runs a program that must succeed, and returns what it has printed.
+/// Runs a program that must succeed, and returns its output.
 pub fn run(program: &Path, arguments: &[&str]) -> Result<String> {
     let output = tempfile::NamedTempFile::new()?;
     let log = Log(output.path().to_owned());

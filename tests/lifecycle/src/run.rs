@@ -16,27 +16,31 @@ use crate::script::Script;
 use crate::settings::SETTINGS;
 use crate::world::{Programs, World};
 
-/// A script that is disturbed so often has a fault.
+/// Maximum number of attempts at a script. If all of them fail transiently, the script counts as
+/// failed.
 const ATTEMPTS: usize = 5;
 
 pub struct Report {
-    /// The number of steps that have begun.
+    /// The number of steps that were started, including the one that failed.
     pub steps: usize,
     pub failure: Failure,
     /// The directories and logs of all servers.
     pub files: TempDir,
 }
 
-/// A script of events, or a procedure.
+/// A test that can be run and shrunk: either a script of events or an operator procedure.
 pub trait Scenario: Display + Sized {
-    /// Returns a line for the report. `steps` counts those that have begun.
+    /// Runs the scenario and returns a one-line summary. `steps` is incremented as each step
+    /// starts.
     fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String>;
 
-    /// Looks for a shorter scenario with the failure of `report`, until the time is up.
+    /// Searches, for at most `time`, for a shorter scenario that reproduces the failure in
+    /// `report`.
     fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Self, Report);
 }
 
-/// Adds the directory of each attempt that is repeated to `repeated`.
+/// Runs a scenario, repeating it after transient failures. The log directory of each such failed
+/// attempt is added to `repeated`.
 pub fn run(
     programs: &Programs,
     script: &impl Scenario,
@@ -58,14 +62,14 @@ pub fn run(
     run_once(programs, script)
 }
 
-/// Removes only the stores and backups, which are large.
+/// Preserves a run's directory for inspection, deleting only the bulky stores and backups.
 fn keep_logs(files: TempDir) -> PathBuf {
     let directory = files.keep();
     remove_data(&directory);
     directory
 }
 
-/// Keeps the directories with logs of servers.
+/// Recursively deletes data directories, keeping those that contain server logs.
 fn remove_data(directory: &Path) {
     let entries = |dir: &Path| dir.read_dir().into_iter().flatten().flatten().map(|it| it.path());
     for path in entries(directory).filter(|path| path.is_dir()) {
@@ -83,8 +87,8 @@ pub fn run_once(
 ) -> std::result::Result<String, Report> {
     let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
     let mut steps = 0;
-    // The test kit panics if a server has failed, at the latest when `play` drops it. That replaces
-    // the outcome of the step, which may have seen only a broken connection.
+    // The test kit panics if a server has failed, at the latest when `play` drops it. That panic
+    // overrides the step's own result, which may show only a broken connection.
     let failure =
         match catch_unwind(AssertUnwindSafe(|| script.play(programs, files.path(), &mut steps))) {
             Ok(Ok(summary)) => return Ok(summary),
@@ -116,7 +120,8 @@ impl Scenario for Script {
         Ok(self.configuration.to_string())
     }
 
-    /// Removes steps, settings and commands as long as the same event fails.
+    /// Shrinks the script by removing steps, settings and commands, as long as the same event still
+    /// fails.
     fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Script, Report) {
         let mut script = self.clone();
         script.steps.truncate(report.steps);
@@ -143,7 +148,7 @@ impl Scenario for Script {
     }
 }
 
-/// Fails if the server has a command that writes, and `commands.txt` lacks it.
+/// Checks that `commands.txt` has a row for every write command that the server supports.
 pub fn check_command_table(programs: &Programs) -> Result {
     let files = TempDir::with_prefix("lifecycle-")?;
     let world = World::start(programs, &Default::default(), files.path())?;
@@ -157,7 +162,7 @@ pub fn check_command_table(programs: &Programs) -> Result {
 }
 
 fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script {
-    // Steps first: each one that goes makes all further attempts faster.
+    // Remove steps first, because each one removed speeds up all later attempts.
     if let Some(last) = script.steps.pop() {
         let earlier = remove_parts(script.steps.clone(), |steps| {
             fails(&Script {
@@ -183,7 +188,8 @@ fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script 
     script
 }
 
-/// Tries without all items, without each half, each quarter, and so on.
+/// Shrinks `items` by trying to remove all of them, then each half, each quarter and so on. A
+/// removal is kept if `fails` still returns true.
 pub fn remove_parts<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut size = items.len();
     while size > 0 {

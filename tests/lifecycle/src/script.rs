@@ -1,4 +1,4 @@
-//! A run as text that can be read, edited and replayed.
+//! The text format of a lifecycle run, which can be read, edited and replayed.
 //!
 //! ```text
 //! settings topology=replicated durability=os      the choices that are not the default
@@ -35,7 +35,7 @@ impl Step {
 }
 
 impl Script {
-    /// Whether the configuration allows each event.
+    /// Returns whether every event in the script is possible with its configuration.
     pub fn is_possible(&self) -> bool {
         self.steps.iter().all(|step| step.event.is_possible_with(&self.configuration))
     }
@@ -67,10 +67,10 @@ impl FromStr for Script {
     }
 }
 
-/// A line, and the indented lines after it.
+/// An unindented script line and the indented lines that follow it.
 type Block<'t> = (&'t str, Vec<String>);
 
-/// The settings and the steps of a script or a procedure.
+/// Parses a script or procedure into its settings and one block of lines per step.
 pub fn parse_blocks(text: &str) -> Result<(Configuration, Vec<Block<'_>>), String> {
     let mut configuration = Configuration::default();
     let mut blocks = Vec::<Block<'_>>::new();
@@ -87,7 +87,8 @@ pub fn parse_blocks(text: &str) -> Result<(Configuration, Vec<Block<'_>>), Strin
     Ok((configuration, blocks))
 }
 
-/// Two pipelines with the effect of `lines`.
+/// Splits `lines` into two pipelines with the same combined effect. The second starts by repeating
+/// the first's last `SELECT`.
 pub fn halves(lines: &[String]) -> (&[String], Vec<String>) {
     let (first, second) = lines.split_at(lines.len() / 2);
     let selection = first.iter().rfind(|line| line.starts_with("SELECT"));

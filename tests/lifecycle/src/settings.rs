@@ -1,16 +1,19 @@
-//! The table of settings. A run has one choice of each setting; the first one is the default.
+//! The table of settings that vary between runs. Each run uses one choice per setting, and the
+//! first choice is the default.
 
 use std::fmt;
 
 pub struct Setting {
     pub name: &'static str,
-    /// The name of each choice, and its lines in the `redis.conf` of our servers.
+    /// The name of each choice and the lines that it adds to the `redis.conf` of the servers under
+    /// test.
     pub choices: &'static [(&'static str, &'static str)],
 }
 
-/// `maxmemory` of the choices below. The commands of a run create less data.
+/// The `maxmemory` limit in bytes for runs that set one. The random commands of a run create less
+/// data than this.
 pub const MEMORY_LIMIT: usize = 8 << 20;
-/// What `rename-command` puts before a name.
+/// The prefix that `rename-command` adds to the name of each renamed command.
 pub const RENAMED: &str = "RENAMED-";
 /// The commands that the choice `commands=renamed` renames.
 pub const RENAMED_COMMANDS: [&str; 5] = ["FLUSHALL", "FLUSHDB", "KEYS", "DEL", "HSET"];
@@ -67,22 +70,24 @@ pub const SETTINGS: &[Setting] = &[
         ],
     },
     Setting { name: "cluster-timeout", choices: &[("1s", ""), ("2s", "cluster-timeout 2s")] },
-    // A sharded site is founded with three shards, or splits them by itself.
+    // A sharded site is either bootstrapped with three fixed shards or splits its shards
+    // automatically.
     Setting { name: "shards", choices: &[("fixed", ""), ("growing", "")] },
-    // With a tiny budget, each start also drops the store from the page cache. Its small segments
-    // fill during a run, so that compaction compresses and gathers them.
+    // With a tiny budget, the store is also evicted from the page cache at each startup. The
+    // segments are small enough to fill up during a run, so that compaction compresses and
+    // defragments them.
     Setting {
         name: "memory-budget",
         choices: &[("ample", ""), ("tiny", "memory-budget 16kb\nsegment-size 1mb")],
     },
-    // With a tiny buffer, nearly all documents of search indexes are in files.
+    // With a tiny buffer, nearly all indexed documents are flushed to files.
     Setting {
         name: "search-buffer",
         choices: &[("ample", ""), ("tiny", "search-buffer-size 4kb")],
     },
 ];
 
-/// The position of a choice for each row of `SETTINGS`.
+/// The settings of a run, stored as the index of the selected choice for each row of `SETTINGS`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Configuration(pub Vec<usize>);
 
@@ -97,7 +102,7 @@ impl Configuration {
         Configuration(SETTINGS.iter().map(|row| random.usize(..row.choices.len())).collect())
     }
 
-    /// Applies `setting=choice`.
+    /// Applies an assignment of the form `setting=choice`.
     pub fn set(&mut self, assignment: &str) -> Result<(), String> {
         let (row, choice) = find(assignment).ok_or(format!("unknown setting: {assignment}"))?;
         self.0[row] = choice;
@@ -109,13 +114,13 @@ impl Configuration {
         SETTINGS[row].choices[self.0[row]].0
     }
 
-    /// Whether `setting=choice` or `setting!=choice` holds.
+    /// Returns whether a condition of the form `setting=choice` or `setting!=choice` holds.
     pub fn has(&self, condition: &str) -> bool {
         let (row, choice) = find(&condition.replace("!=", "=")).expect("a choice of the table");
         (self.0[row] == choice) != condition.contains("!=")
     }
 
-    /// Each `setting=choice`.
+    /// Returns every setting in the form `setting=choice`.
     pub fn assignments(&self) -> impl Iterator<Item = String> {
         let rows = SETTINGS.iter().zip(&self.0);
         rows.map(|(row, &choice)| format!("{}={}", row.name, row.choices[choice].0))
@@ -126,7 +131,7 @@ impl Configuration {
         let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
         lines.extend(crate::modules::our_setting());
         if self.has("topology=sharded") {
-            // A sharded cluster refuses this setting.
+            // A sharded cluster rejects the `save` setting.
             lines.retain(|line| !line.starts_with("save "));
         }
         if self.has("commands=renamed") {
@@ -137,7 +142,7 @@ impl Configuration {
 }
 
 impl fmt::Display for Configuration {
-    /// The choices that are not the default.
+    /// Formats the choices that differ from the defaults.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let changed = self.assignments().zip(&self.0).filter(|(_, choice)| **choice != 0);
         formatter.write_str(&changed.map(|(text, _)| text).collect::<Vec<_>>().join(" "))
@@ -150,7 +155,7 @@ fn find(assignment: &str) -> Option<(usize, usize)> {
     Some((row, SETTINGS[row].choices.iter().position(|it| it.0 == choice)?))
 }
 
-/// Whether some configuration fulfils all conditions.
+/// Returns whether some configuration satisfies all of `conditions`.
 pub fn is_possible(conditions: &[&str]) -> bool {
     SETTINGS.iter().enumerate().all(|(at, row)| {
         let is_about_row = |it: &&&str| it.split(['!', '=']).next() == Some(row.name);

@@ -1,4 +1,5 @@
-//! Our side of a run: one server, or the three nodes of a replicated server or of a cluster.
+//! The site is the deployment under test: a standalone server, or three nodes that form a
+//! replicated server or a sharded cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
@@ -9,7 +10,7 @@ use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::process::{self, Server, address, free_port};
 use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
 
-/// How clients reach a site, or a Redis.
+/// The information that a client needs to talk to the site under test or to a Redis.
 #[derive(Clone)]
 pub struct Endpoint {
     pub is_redis: bool,
@@ -18,7 +19,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The model, or a peer.
+    /// Returns the endpoint of a single server, such as the model or another Redis.
     pub fn of(server: &Server) -> Endpoint {
         Endpoint { is_redis: true, port: server.port, has_renamed_commands: false }
     }
@@ -27,10 +28,10 @@ impl Endpoint {
         Client::connect(self.port)
     }
 
-    /// The commands under the names that they have here.
+    /// Rewrites `commands` to use this endpoint's names for any renamed commands.
     pub fn renamed(&self, mut commands: Vec<Words>) -> Vec<Words> {
         for command in commands.iter_mut().filter(|_| self.has_renamed_commands) {
-            // The scripts of a run have one key, and run the command after it.
+            // Generated `EVAL` calls have exactly one key, followed by the command to run.
             let at = if command[0] == b"EVAL" { 4 } else { 0 };
             if RENAMED_COMMANDS.iter().any(|name| name.as_bytes() == command[at]) {
                 command[at].splice(..0, RENAMED.bytes());
@@ -46,13 +47,13 @@ pub struct Site {
     pub backups: String,
     configuration: Configuration,
     command_line: PathBuf,
-    /// The values of [`Site::set`].
+    /// The values applied with [`Site::set`], which are verified after later events.
     settings: BTreeMap<&'static str, String>,
 }
 
 impl Site {
-    /// The first node has the directory `dir`, which may contain a store. No node is started.
-    /// `users` is the content of each node's ACL file.
+    /// Prepares a site without starting any node. The first node uses `dir`, which may already
+    /// contain a store. `users` is written to each node's ACL file.
     pub fn new(
         programs: &Path,
         configuration: &Configuration,
@@ -118,7 +119,7 @@ impl Site {
         self.nodes[0].dir.display().to_string()
     }
 
-    /// The first start, which founds a cluster.
+    /// Starts the site for the first time, bootstrapping a cluster if it has several nodes.
     pub fn found(&mut self) -> Result {
         self.nodes.iter_mut().try_for_each(Server::spawn)?;
         if self.nodes.len() > 1 {
@@ -137,8 +138,8 @@ impl Site {
         if !self.configuration.has("topology=sharded") {
             return Ok(());
         }
-        // The first node leads all shards at first, and hands them over soon after.
-        // On one host, a growing cluster begins with two shards.
+        // Wait for leadership to spread, because the first node initially leads all shards. On a
+        // single host, a growing cluster starts with two shards.
         let wanted = if self.configuration.has("shards=fixed") { self.nodes.len() } else { 2 };
         eventually("a leader for each shard", || {
             let slots = call(self.port(), "CLUSTER SLOTS")?;
@@ -173,7 +174,8 @@ impl Site {
     }
 
     pub fn stop(&mut self) -> Result {
-        // One after another, each node would wait for a successor that is about to stop.
+        // Stop the nodes concurrently. Otherwise each one would wait to hand leadership to a node
+        // that is about to stop too.
         std::thread::scope(|scope| {
             let threads: Vec<_> =
                 self.nodes.iter_mut().map(|node| scope.spawn(|| node.stop())).collect();
@@ -187,7 +189,7 @@ impl Site {
         self.nodes.iter_mut().for_each(Server::kill);
     }
 
-    /// The position of a node that leads a shard.
+    /// Returns the index in `nodes` of a node that leads a shard.
     pub fn leader(&self) -> Result<usize> {
         retry("a leader", || {
             let leads = |node: &Server| info(node.port, "role").is_ok_and(|role| role == "master");
@@ -195,7 +197,8 @@ impl Site {
         })
     }
 
-    /// Changes users or settings. One node of a replicated server must do that for all.
+    /// Applies a command that changes users or settings to the whole site. A replicated server
+    /// receives it on one node only and must propagate it.
     pub fn configure(&self, line: &str) -> Result {
         match self.configuration.has("topology=replicated") {
             true => call(self.port(), line).map(drop),
@@ -203,7 +206,8 @@ impl Site {
         }
     }
 
-    /// Sets a value that each node must have after each later event.
+    /// Changes a setting and remembers the value, which every node must retain through all later
+    /// events.
     pub fn set(&mut self, name: &'static str, value: &str) -> Result {
         self.configure(&format!("CONFIG SET {name} {value}"))?;
         self.settings.insert(name, value.to_owned());
@@ -223,12 +227,13 @@ impl Site {
         Ok(())
     }
 
-    /// Sends a command that concerns one node, such as `CONFIG REWRITE`, to each node.
+    /// Sends a node-local command, such as `CONFIG REWRITE`, to every node.
     pub fn call_each(&self, line: &str) -> Result {
         (0..self.nodes.len()).try_for_each(|at| self.connect_to_node(at)?.call(line).map(drop))
     }
 
-    /// A connection that is not passed on to the leader.
+    /// Opens a connection that is served by the node at index `at` instead of being forwarded to
+    /// the leader.
     pub fn connect_to_node(&self, at: usize) -> Result<Client> {
         let mut client = Client::connect(self.nodes[at].port)?;
         if self.configuration.has("topology=replicated") {
@@ -237,7 +242,7 @@ impl Site {
         Ok(client)
     }
 
-    /// Stops following, and waits until each node accepts writes.
+    /// Stops replicating from another server and waits until the site accepts writes.
     pub fn promote(&self) -> Result {
         retry("REPLICAOF NO ONE", || call(self.port(), "REPLICAOF NO ONE"))?;
         self.await_writable()

@@ -1,7 +1,8 @@
-//! The processes of a run, and what events do with them.
+//! The processes that take part in a run, and the operations that events perform on them.
 //!
-//! The model is a real Redis that gets each command and no event. After each event, our site must
-//! have its data. Events that need another Redis start a peer of the same release.
+//! The model is a real Redis that receives every command but goes through none of the events. After
+//! each event, the site under test must contain the same data as the model. Events that need
+//! another Redis start a "peer" of the same version.
 
 use std::cell::Cell;
 use std::fs;
@@ -24,12 +25,13 @@ const PEER_SETTINGS: &str =
 
 const FIRST_USERS: &[u8] = b"user default on nopass ~* &* +@all\n";
 
-/// The directories of the programs.
+/// The directories that contain the Aryavarth and Redis binaries.
 pub struct Programs {
     pub ours: PathBuf,
-    /// Whether ours are of the build for tests. Others cannot be made to panic.
+    /// Whether the Aryavarth binaries come from the test build, the only one that supports panic
+    /// injection.
     pub have_planted_panics: bool,
-    /// By the choices of the setting `model`.
+    /// The directory of `redis-server` for each choice of the `model` setting.
     pub models: Vec<(&'static str, PathBuf)>,
 }
 
@@ -39,7 +41,7 @@ pub struct World<'a> {
     pub model: Server,
     programs: &'a Programs,
     root: &'a Path,
-    /// Makes names of directories and values of markers unique.
+    /// A counter that makes directory names and marker values unique.
     counter: Cell<u32>,
     begun: Instant,
     tolerance: Tolerance,
@@ -80,22 +82,23 @@ impl<'a> World<'a> {
         self.counter.replace(self.counter.get() + 1)
     }
 
-    /// A path that is not in use.
+    /// Returns a new, unused path in the run's directory.
     pub fn path(&self, name: &str) -> String {
         self.root.join(format!("{}-{name}", self.next_number())).display().to_string()
     }
 
-    /// Runs our command line, which must succeed.
+    /// Runs the `aryavarth` command-line tool, which must succeed, and returns its output.
     pub fn command_line(&self, arguments: &[&str]) -> Result<String> {
         process::run(&self.programs.ours.join("aryavarth"), arguments).map_err(|failure| {
-            // A command may refuse to go on after an election that no event asked for.
+            // An unplanned election can make the command fail, which only counts as a transient
+            // failure.
             let may_elect = self.configuration.has("topology!=single");
             let is_passing = may_elect && failure.to_string().contains("try again");
             if is_passing { failure.transient() } else { failure }
         })
     }
 
-    /// A Redis that is not started yet.
+    /// Prepares another Redis in `dir` without starting it.
     pub fn peer_in(&self, dir: &str, settings: &str) -> Result<Server> {
         let program = redis(self.programs, &self.configuration);
         Server::new(
@@ -111,7 +114,7 @@ impl<'a> World<'a> {
         Ok(peer)
     }
 
-    /// A Redis with the data of the model.
+    /// Starts another Redis with a copy of the model's data.
     pub fn peer(&self) -> Result<Server> {
         call(self.model.port, "SAVE")?;
         self.peer_with_file(&self.model.dir.join("dump.rdb"))
@@ -126,14 +129,14 @@ impl<'a> World<'a> {
         Ok(peer)
     }
 
-    /// A Redis that follows the server at `port`, and has loaded its snapshot.
+    /// Starts a Redis replica of the server at `port` and waits until it has loaded the snapshot.
     pub fn replica_of(&self, port: u16) -> Result<Server> {
         let replica = self.empty_peer(&format!("replicaof 127.0.0.1 {port}"))?;
         await_link(replica.port)?;
         Ok(replica)
     }
 
-    /// A running site with the users of the model.
+    /// Starts a new site in `dir` with the same ACL users as the model.
     pub fn site_in(&self, dir: &str, configuration: &Configuration) -> Result<Site> {
         let users = fs::read(self.root.join("model.acl"))?;
         let mut site = Site::new(&self.programs.ours, configuration, dir.as_ref(), &users)?;
@@ -141,31 +144,31 @@ impl<'a> World<'a> {
         Ok(site)
     }
 
-    /// The configuration of the run, for a single server.
+    /// Returns the run's configuration with the topology changed to a standalone server.
     pub fn single(&self) -> Configuration {
         let mut configuration = self.configuration.clone();
         configuration.set("topology=single").expect("a choice of the table");
         configuration
     }
 
-    /// Replaces our site with one whose first node starts in `dir`.
+    /// Replaces the site under test with a new one whose first node starts in `dir`.
     pub fn move_to(&mut self, dir: &str) -> Result {
         self.site.kill();
         self.site = self.site_in(dir, &self.configuration)?;
         Ok(())
     }
 
-    /// Sends commands to our site and to the model.
+    /// Sends commands to both the site under test and the model.
     pub fn write(&self, lines: &[String]) -> Result {
         self.write_to(&self.site.endpoint(), lines)
     }
 
-    /// Sends commands to `target` in a pipeline, and to the model.
+    /// Sends commands to both `target` and the model.
     pub fn write_to(&self, target: &Endpoint, lines: &[String]) -> Result {
         write_to_both(target, self.model.port, lines).map(drop)
     }
 
-    /// Waits until `replica` has all that was written to `source`.
+    /// Waits until `replica` has applied everything written to `source` so far.
     pub fn await_replica(&self, source: &Endpoint, replica: &Endpoint) -> Result {
         let number = self.next_number().to_string();
         let markers = ["{a}marker", "{b}marker", "{c}marker"];
@@ -181,7 +184,7 @@ impl<'a> World<'a> {
         Contents::read(&Endpoint::of(&self.model), &Contents::default())
     }
 
-    /// Fails unless `endpoint` has the data of the model.
+    /// Checks that `endpoint` contains the same data as the model.
     pub fn compare(&mut self, name: &str, endpoint: &Endpoint) -> Result {
         let wanted = self.wanted()?;
         let found = Contents::read(endpoint, &wanted).map_err(|it| it.during(name))?;
@@ -193,8 +196,9 @@ impl<'a> World<'a> {
         wanted.require_same(name, found, &self.tolerance)
     }
 
-    /// The check after each event. It then gives the model our deadlines, which may differ by the
-    /// time between two commands, so that each later event must keep them to the millisecond.
+    /// Compares the site with the model after an event. Deadlines may differ at first, because the
+    /// servers ran each command at different times. The site's deadlines are then copied to the
+    /// model, so that later events must preserve them to the millisecond.
     pub fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
         let wanted = self.wanted()?;
@@ -231,7 +235,8 @@ impl<'a> World<'a> {
     }
 }
 
-/// Sends commands to `target`, and to the Redis at the port `model`. Returns those that Redis has got.
+/// Sends commands to `target` and to the Redis on port `model`. Returns the commands in the form
+/// that was sent to Redis.
 pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<Vec<Words>> {
     let expanded = lines.iter().map(|line| expand(line, model));
     let mut commands = expanded.collect::<Result<Vec<_>>>()?.concat();
@@ -255,7 +260,7 @@ pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<
     Ok(commands)
 }
 
-/// The `redis-server` of the model.
+/// Returns the path of the `redis-server` binary for the configured model.
 pub fn redis(programs: &Programs, configuration: &Configuration) -> PathBuf {
     let model = programs.models.iter().find(|model| model.0 == configuration.choice("model"));
     model.expect("a directory for each model").1.join("redis-server")
@@ -266,7 +271,7 @@ pub fn await_link(port: u16) -> Result {
     eventually("the link of a replica", || Ok(info(port, "master_link_status")? == "up"))
 }
 
-/// Our site gets the commands in one pipeline.
+/// Sends commands in one pipeline to the site under test, or one at a time to a Redis.
 fn send(target: &Endpoint, commands: &[Words]) -> Result<Vec<Value>> {
     if target.is_redis {
         return target.connect()?.one_by_one(commands);
@@ -274,7 +279,7 @@ fn send(target: &Endpoint, commands: &[Words]) -> Result<Vec<Value>> {
     target.connect()?.pipeline(&target.renamed(commands.to_vec()))
 }
 
-/// The passwords and permissions of each user.
+/// Returns a description of each user's passwords and permissions.
 fn users(client: &mut Client) -> Result<Vec<String>> {
     let mut names: Vec<String> = client.call("ACL USERS")?.elements().iter().map(text).collect();
     names.sort();

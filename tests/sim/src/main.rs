@@ -1,4 +1,4 @@
-//! Runs seeds of the simulation.
+//! The command-line runner for the simulation.
 //!
 //! ```text
 //!  aryavarth-sim --seeds 0..1000        each seed of the range; a failing one prints how to run it again
@@ -7,7 +7,8 @@
 //!  aryavarth-sim --seed 1 --nodes 100   a cluster grows, loses a zone and shrinks
 //! ```
 //!
-//! It exits with 0 if no seed failed, 1 if one did, be it by a panic, and 2 if it was asked wrongly.
+//! The exit code is 0 if all seeds pass, 1 if any seed fails or panics, and 2 if the arguments are
+//! invalid.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -18,27 +19,29 @@ use aryavarth_sim::simulation::{Events, Outcome, run, run_large};
 use clap::Parser;
 use parking_lot::Mutex;
 
-/// Runs whole clusters in one process under one seed, lets things go wrong, and checks what must hold.
+/// Simulates whole clusters deterministically in one process, injects faults, and checks their
+/// guarantees.
 #[derive(Debug, Parser)]
 #[command(name = "aryavarth-sim")]
 struct Arguments {
-    /// The seeds to run, as FIRST..END. From 1000000 on, the nodes are a replicated server. From
-    /// 2000000 and 3000000 on, both kinds have too little memory for their logs.
+    /// The seeds to run, as FIRST..END. Seeds from 1000000 simulate a replicated server. Seeds from
+    /// 2000000 (cluster) and 3000000 (replicated server) have logs larger than memory.
     #[arg(long, value_parser = range, default_value = "0..100", conflicts_with = "seed")]
     seeds: Range<u64>,
-    /// One seed.
+    /// Run a single seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Print all that happens, and what nodes write to their logs.
+    /// Print every simulation event and the nodes' log messages.
     #[arg(long)]
     print: bool,
-    /// A bug to be planted.
+    /// Inject a known bug, to check that the simulation detects it.
     #[arg(long, value_parser = bug)]
     bug: Option<Planted>,
-    /// Instead of random faults: grow to so many nodes in three zones, lose a zone, and shrink to six.
+    /// Instead of injecting random faults, grow to this many nodes in three zones, lose a zone, and
+    /// shrink to six nodes.
     #[arg(long, value_parser = clap::value_parser!(u8).range(9..=250), conflicts_with = "bug")]
     nodes: Option<u8>,
-    /// Threads.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
 }

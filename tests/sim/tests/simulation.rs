@@ -1,5 +1,5 @@
-//! The simulation is deterministic, finds nothing where there is nothing, and finds each bug that is
-//! planted.
+//! Tests that the simulation is deterministic, reports no false violations, and detects every
+//! planted bug.
 
 mod golden;
 
@@ -9,7 +9,7 @@ use std::process::Command;
 use aryavarth::planted::Planted;
 use aryavarth_sim::simulation::{Events, FIRST_COLD_SEED, FIRST_REPLICATED_SEED, Outcome, run};
 
-/// `.ci/run` runs each seed before this one without a bug.
+/// `.ci/run` already runs all seeds below this number without a planted bug.
 const CLEAN_SEEDS: u64 = 64;
 
 fn clean(seed: u64) -> Outcome {
@@ -29,7 +29,7 @@ fn repeat(seed: u64) -> u64 {
 
 #[test]
 fn a_seed_gives_the_same_events_each_time() {
-    // Keys are evicted.
+    // Seed 0 exercises key eviction.
     repeat(0);
 }
 
@@ -63,7 +63,7 @@ fn nodes_with_little_memory_are_linearizable() {
     assert!(first.calls.1 > 10);
 }
 
-/// Seeds within which a bug must be found.
+/// Returns the number of seeds within which the simulation must detect `bug`.
 fn bound(bug: Planted) -> u64 {
     match bug {
         Planted::AckBeforeSync | Planted::AppliedBeforeCommitted | Planted::EvictionNotLogged => 3,
@@ -82,18 +82,19 @@ fn bound(bug: Planted) -> u64 {
         | Planted::StreamEntryLost
         | Planted::StreamEntryRepeated => 50,
         Planted::ClockNotCompared | Planted::SplitNotBarred | Planted::StaleOverlay => 100,
-        // A node is down for long only in every eighth seed.
+        // Only every eighth seed includes a long node outage.
         Planted::CopiesNotCounted => 200,
         // Followers are slow only in every fourth seed.
         Planted::BacklogNotReported => 64,
         Planted::TruncationForgotten => 450,
-        // Seeds rarely have its scenario, so `golden/leases.rs` plays it.
+        // Random seeds rarely trigger this bug, so `golden/leases.rs` scripts the scenario instead.
         Planted::LeaseOnStoppingClock => 0,
     }
 }
 
-/// Tries the seed that has found the bug last, and then all others. Any change of the messages between
-/// nodes changes what the seeds do; the new seed is printed then. Returns the seed and its violation.
+/// Returns a seed that detects `bug`, along with the violation. The seed that detected it
+/// previously, `last`, is tried first. Any change to the messages between nodes alters what each
+/// seed does, so the other seeds are tried next and the new one is printed.
 fn find(bug: Planted, last: u64) -> (u64, String) {
     let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
     let found =
@@ -102,10 +103,11 @@ fn find(bug: Planted, last: u64) -> (u64, String) {
         panic!("{bug:?} is not found within {} seeds", bound(bug));
     };
     if seed != last {
-        // Not `eprintln`, which is not shown for a test that passes.
+        // Write to stderr directly, because the test harness hides `eprintln` output of passing
+        // tests.
         let _ = writeln!(std::io::stderr(), "{bug:?} is now found by seed {seed}");
     }
-    // Without the bug, the seed violates nothing.
+    // Confirm that the seed passes without the planted bug.
     if seed >= CLEAN_SEEDS {
         clean(seed);
     }
@@ -246,7 +248,8 @@ fn dropping_a_copy_while_another_is_missing_is_found() {
     assert!(violation.contains("copy"), "{violation}");
 }
 
-/// Each key by itself stays linearizable, so only the check of transactions finds this.
+/// Each individual key stays linearizable under this bug, so only the transaction checker can
+/// detect it.
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
@@ -254,7 +257,7 @@ fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
     assert!(violation.contains("not strictly serializable"), "{violation}");
 }
 
-/// A panic on the simulation's own thread is a seed that failed, like any other.
+/// A panic on the simulation's own thread is reported like any other failing seed.
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {

@@ -1,4 +1,4 @@
-//! A connection whose replies are read by the independent parser.
+//! A blocking client connection that parses replies independently of the server's protocol code.
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use socket2::Socket;
 use crate::reply::{Reply, parse, request};
 use crate::wait::TIMEOUT;
 
-/// Timeouts for a node, which may be frozen or cut off.
+/// A short connect timeout for nodes that may be frozen or partitioned.
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -25,7 +25,8 @@ impl Connection {
         Connection::probe(address)?.with_timeout(TIMEOUT)
     }
 
-    /// Gives up after a few seconds, for a caller that then tries again or elsewhere.
+    /// Connects with timeouts of only a few seconds, for callers that will retry or try another
+    /// node.
     pub fn probe(address: &str) -> io::Result<Connection> {
         let address = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, NODE_CONNECT_TIMEOUT)?;
@@ -61,7 +62,7 @@ impl Connection {
         reply
     }
 
-    /// A field of `INFO`. Empty if it is missing.
+    /// Returns the value of a field in `INFO`, or an empty string if the field is missing.
     pub fn info(&mut self, field: &str) -> String {
         let Reply::Bulk(info) = self.call(&[b"INFO"]) else { panic!("INFO is no string") };
         let info = String::from_utf8_lossy(&info);
@@ -73,7 +74,7 @@ impl Connection {
         self.send_bytes(&request(words))
     }
 
-    /// Sends requests in one piece.
+    /// Sends several pipelined requests in a single write.
     pub fn send_all(&mut self, requests: &[Vec<&str>]) -> io::Result<()> {
         self.send_bytes(&requests.iter().map(|words| request(words)).collect::<Vec<_>>().concat())
     }
@@ -82,7 +83,8 @@ impl Connection {
         self.input.get_mut().write_all(bytes)
     }
 
-    /// Sends encoded requests while it receives `replies` replies, as both may exceed the buffers.
+    /// Sends encoded requests while concurrently reading `replies` replies, because both may exceed
+    /// the socket buffers.
     pub fn exchange(&mut self, requests: &[u8], replies: usize) -> Vec<Reply> {
         let mut writer = self.input.get_ref().try_clone().unwrap();
         std::thread::scope(|scope| {
@@ -91,18 +93,20 @@ impl Connection {
         })
     }
 
-    /// The next reply or push message.
+    /// Reads the next reply or push message.
     pub fn reply(&mut self) -> io::Result<Reply> {
         parse(&mut self.input)
     }
 
-    /// The next reply, or else [`Reply::Silence`] or [`Reply::Closed`].
+    /// Reads the next reply, returning [`Reply::Silence`] on a timeout or [`Reply::Closed`] if the
+    /// connection is closed.
     pub fn reply_or_end(&mut self) -> Reply {
         self.reply().unwrap_or_else(|error| end(&error))
     }
 
-    /// All bytes up to a pause, and then [`Reply::Silence`] or [`Reply::Closed`]. The first byte may
-    /// take twice as long.
+    /// Reads raw bytes until none arrive for `pause` or the connection closes, and returns them
+    /// with [`Reply::Silence`] or [`Reply::Closed`] respectively. The first byte may take twice as
+    /// long as `pause`.
     pub fn bytes_until(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
         let usual = self.input.get_ref().read_timeout().unwrap();
         let mut bytes = Vec::new();

@@ -1,7 +1,7 @@
-//! The goal that no client delays another one for more than 100 ms.
+//! Checks the latency goal that no client may delay another for more than 100 ms.
 //!
-//! Only an optimised build on a quiet machine can show that: `.ci/run goals`. In other builds, the
-//! same tests only require a reply.
+//! This can only be measured with an optimised build on an idle machine, using `.ci/run goals`. In
+//! other builds, the same tests only require that a reply arrives.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use crate::wait::TIMEOUT;
 
 const GOAL: Duration = Duration::from_millis(100);
 
-/// Asserts the goal, in an optimised build.
+/// Asserts that another client's latency, `waited`, is below 100 ms. Debug builds only enforce the
+/// general test timeout.
 #[track_caller]
 pub fn assert_undisturbed(waited: Duration) {
     let limit = if cfg!(debug_assertions) { TIMEOUT } else { GOAL };
-    // `.ci/run goals` knows a missed goal by the first words.
+    // `.ci/run goals` recognizes a missed goal by the first words of this message.
     assert!(waited < limit, "another client waited {waited:?}; the limit is {limit:?}");
 }

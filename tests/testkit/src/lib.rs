@@ -1,4 +1,9 @@
-//! What tests share. It uses no other crate of the workspace, so it does not share their faults.
+//! Shared utilities for testing servers and clusters from the outside.
+//!
+//! This crate depends on no other crate in the workspace, so that a bug in the code under test
+//! cannot be masked by the same bug in the test tools. It runs servers as child processes and talks
+//! to them through its own implementation of the Redis protocol. A typical test starts a server,
+//! sends commands, and polls for the expected effect:
 //!
 //! ```no_run
 //! use aryavarth_testkit::{TestServer, eventually};
@@ -8,8 +13,9 @@
 //! eventually("the key expires", || server.client().info("expired_keys") == "1");
 //! ```
 //!
-//! [`TestCluster`] starts several nodes, [`golden`] runs files of commands and their output, and
-//! [`linearizability`] checks what clients saw. Scripts in Python use `python/resp.py`.
+//! [`TestCluster`] starts several nodes, [`golden`] runs scripts of commands and compares their
+//! output, and [`linearizability`] checks the histories that clients observed. Python scripts use
+//! `python/resp.py` instead.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]

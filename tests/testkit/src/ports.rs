@@ -1,7 +1,8 @@
-//! Ports for servers of tests.
+//! Allocates TCP ports for test servers without conflicts between concurrent test processes.
 //!
-//! A port is unused until its server starts, and while it restarts. So a process reserves blocks of
-//! ports, by names of abstract sockets, which end with it. `python/processes.py` does the same.
+//! Checking that a port is free is not enough, because it is unbound until its server starts and
+//! again during restarts. Each process therefore reserves blocks of ports by binding abstract Unix
+//! sockets, which are released when it exits. `python/processes.py` uses the same scheme.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -11,15 +12,15 @@ use std::sync::Mutex;
 
 use socket2::{Domain, Socket, Type};
 
-/// Below the ports of outgoing connections. A node's default peer port is 10,000 higher, so no
-/// other test gets that either.
+/// The ports available to tests, which are below the ephemeral range. A node's default peer port is
+/// 10,000 above its client port, so it cannot be given to another test either.
 const PORTS: Range<u16> = 10_000..20_000;
 const BLOCK: usize = 50;
-/// After this many ports, a process begins again with its first one.
+/// Number of ports that a process hands out before wrapping around to its first one.
 const MAX_PORTS: usize = 2000;
 
 struct Ports {
-    /// The first port of each block, and its reservation.
+    /// The first port of each reserved block, and the socket that holds the reservation.
     blocks: Vec<(u16, UnixDatagram)>,
     next: usize,
 }
@@ -45,8 +46,9 @@ fn reserve(first: u16) -> Option<(u16, UnixDatagram)> {
     Some((first, UnixDatagram::bind_addr(&name).ok()?))
 }
 
-/// Whether a server could listen there. The probe does not listen itself: a child that another
-/// thread forks would inherit it, and block the port until its `exec`.
+/// Returns whether a server could listen on `host` and `port`. The probe only binds and does not
+/// listen, because a child forked by another thread would inherit a listening socket and block the
+/// port until it calls `exec`.
 pub fn is_port_free(host: &str, port: u16) -> bool {
     let address = SocketAddr::new(host.parse().unwrap(), port);
     let probe = Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap();
@@ -54,7 +56,7 @@ pub fn is_port_free(host: &str, port: u16) -> bool {
     probe.bind(&address.into()).is_ok()
 }
 
-/// A free port of a host that no other test gets, in any process.
+/// Returns a free port on `host` that is not given to any other test, even in another process.
 pub fn free_port(host: &str) -> u16 {
     static OWN: Mutex<Ports> = Mutex::new(Ports::new());
     let mut ports = (0..MAX_PORTS).map(|_| OWN.lock().unwrap().take());

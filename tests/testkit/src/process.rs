@@ -13,8 +13,9 @@ use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal
 use crate::wait::{TIMEOUT, poll};
 use crate::watch::Watch;
 
-/// A program of this workspace, from the same build as the test. Panics with advice if it is missing.
-/// The variable `PROGRAMS` names the directory of another build.
+/// Returns the path of a workspace binary from the same build as the test, or from the directory in
+/// the `PROGRAMS` environment variable if that is set. Panics with build instructions if the binary
+/// is missing.
 pub fn program(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("PROGRAMS") {
         return PathBuf::from(directory).join(name);
@@ -24,7 +25,8 @@ pub fn program(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not built: run `cargo test --workspace`"))
 }
 
-/// A command without input, and without the variables that are meant for the test or its user.
+/// Builds a command with no standard input and without the environment variables meant for the test
+/// or the user's own shell.
 pub(crate) fn isolated(program: &Path) -> Command {
     let mut command = Command::new(program);
     for name in ["ADDR", "DIR", "FAULTS", "EXHAUSTIVE"] {
@@ -34,14 +36,17 @@ pub(crate) fn isolated(program: &Path) -> Command {
     command
 }
 
-/// Kills the process when the thread that starts it ends, even if the test is killed.
+/// Arranges for the child to be killed when the spawning thread exits, even if the test itself is
+/// killed.
 pub(crate) fn end_with_thread(command: &mut Command) {
     let arrange = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
-    // SAFETY: between fork and exec there is one system call, and nothing is allocated.
+    // SAFETY: the closure that runs between fork and exec makes a single system call and does not
+    // allocate.
     unsafe { command.pre_exec(arrange) };
 }
 
-/// `signal` is an option of `kill`, such as `-STOP`.
+/// Sends a signal to the process with the given ID. `signal` is written as for the `kill` command,
+/// such as `-STOP`.
 pub fn send_signal(process: &str, signal: &str) {
     let signal = match signal {
         "-CONT" => Signal::CONT,
@@ -58,12 +63,12 @@ pub fn send_signal(process: &str, signal: &str) {
 pub struct Log(pub PathBuf);
 
 impl Log {
-    /// Empty before the first start.
+    /// Returns the contents of the log, which is empty until a process has been started.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.0).unwrap_or_default()).into_owned()
     }
 
-    /// The last lines, for the message of a failure.
+    /// Returns the last lines of the log, for use in failure messages.
     pub fn end(&self) -> String {
         last_lines(&self.text())
     }
@@ -74,7 +79,8 @@ pub(crate) fn last_lines(text: &str) -> String {
     lines[lines.len().saturating_sub(15)..].join("\n")
 }
 
-/// A process that is killed when this is dropped. The test fails if it panics or ends unasked.
+/// A child process that is killed on drop. The test fails if the process panics or exits
+/// unexpectedly.
 pub struct Process(Arc<Watch>);
 
 impl Process {
@@ -110,7 +116,7 @@ impl Process {
         }
     }
 
-    /// From now on, the process may end by itself, but not by a panic or a crash.
+    /// Allows the process to exit on its own from now on. A panic or crash still fails the test.
     pub fn allow_exit(&self) {
         self.0.lock().may_exit = true;
     }
@@ -119,7 +125,8 @@ impl Process {
         self.0.lock().may_exit = false;
     }
 
-    /// `-TERM` also allows the exit.
+    /// Sends a signal to the process if it is still running. Sending `-TERM` also marks the exit as
+    /// expected.
     pub fn signal(&self, signal: &str) {
         if self.status().is_some() {
             return;
@@ -130,25 +137,28 @@ impl Process {
         send_signal(&self.id().to_string(), signal);
     }
 
-    /// `None` while it runs.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn status(&self) -> Option<ExitStatus> {
         self.0.lock().check()
     }
 
-    /// Waits until a server is ready. Panics with its log if it ends, or after [`TIMEOUT`].
+    /// Waits until `is_ready` returns true. Panics with the server's log if the process exits or
+    /// [`TIMEOUT`] elapses first.
     pub fn await_ready(&mut self, log: &Log, mut is_ready: impl FnMut() -> bool) {
         let ready =
             poll(TIMEOUT, || if is_ready() { Some(Ok(())) } else { self.status().map(Err) });
         assert_eq!(ready, Some(Ok(())), "the server does not start: {}", log.text());
     }
 
-    /// Allows the exit, and waits for it. `None` if it still runs after [`TIMEOUT`].
+    /// Marks the exit as expected and waits for it. Returns `None` if the process is still running
+    /// after [`TIMEOUT`].
     pub fn await_end(&mut self) -> Option<ExitStatus> {
         self.allow_exit();
         poll(TIMEOUT, || self.status())
     }
 
-    /// A graceful shutdown. `None` if it still runs after [`TIMEOUT`].
+    /// Sends `SIGTERM` and waits for a graceful shutdown. Returns `None` if the process is still
+    /// running after [`TIMEOUT`].
     pub fn terminate(&mut self) -> Option<ExitStatus> {
         self.signal("-TERM");
         self.await_end()

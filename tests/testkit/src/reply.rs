@@ -1,5 +1,5 @@
-//! Encodes requests and parses replies of the Redis protocol (RESP2 and RESP3). To test the
-//! server's own code, this module does not use it.
+//! Encodes requests and parses replies in the Redis protocol (RESP2 and RESP3). This is
+//! deliberately independent of the server's implementation, which it is used to test.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
@@ -9,7 +9,7 @@ pub enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Vec<u8>),
-    /// Text with its format.
+    /// A RESP3 verbatim string, including its format prefix.
     Verbatim(String),
     Null,
     /// A floating-point number as text.
@@ -17,7 +17,7 @@ pub enum Reply {
     Boolean(bool),
     Array(Vec<Reply>),
     Set(Vec<Reply>),
-    /// Keys and values, alternating.
+    /// A RESP3 map, stored as alternating keys and values.
     Map(Vec<Reply>),
     /// A push message.
     Push(Vec<Reply>),
@@ -28,7 +28,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The number in an integer or in a string.
+    /// Returns the unsigned number in an integer or bulk string reply, if there is one.
     pub fn value(&self) -> Option<u64> {
         match self {
             Reply::Integer(number) => u64::try_from(*number).ok(),
@@ -37,7 +37,7 @@ impl Reply {
         }
     }
 
-    /// Whether it is an error, or an array that contains one.
+    /// Returns whether the reply is an error or an array that contains one.
     pub fn has_error(&self) -> bool {
         match self {
             Reply::Array(replies) => replies.iter().any(Reply::has_error),
@@ -46,7 +46,7 @@ impl Reply {
     }
 }
 
-/// Encodes a request.
+/// Encodes a command and its arguments as a RESP array of bulk strings.
 pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words.iter().map(AsRef::as_ref) {
@@ -57,7 +57,8 @@ pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     request
 }
 
-/// Removes the first reply from `bytes`. `None` if it is incomplete. Panics if it is invalid.
+/// Parses the first reply in `bytes` and removes it from the buffer. Returns `None` if it is
+/// incomplete, and panics if it is malformed.
 pub fn take(bytes: &mut Vec<u8>) -> Option<Reply> {
     let mut rest = &bytes[..];
     let reply = parse(&mut rest).ok()?;
@@ -66,7 +67,8 @@ pub fn take(bytes: &mut Vec<u8>) -> Option<Reply> {
     Some(reply)
 }
 
-/// Fails if the input ends or fails before the reply does. Panics if the reply is invalid.
+/// Reads one reply. Fails on an I/O error or if the input ends early, and panics if the reply is
+/// malformed.
 pub(crate) fn parse(rest: &mut impl BufRead) -> io::Result<Reply> {
     let line = line(rest)?;
     let text = line.get(1..).unwrap_or_else(|| panic!("no reply: {line:?}"));

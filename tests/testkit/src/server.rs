@@ -1,4 +1,4 @@
-//! A single server: its temporary directory, its settings, and its process.
+//! A standalone server for tests, with its own temporary directory, settings and process.
 
 use std::fmt::Display;
 use std::net::TcpStream;
@@ -13,11 +13,12 @@ use crate::ports::free_port;
 use crate::process::{Log, Process, end_with_thread, isolated, program};
 use crate::wait::TIMEOUT;
 
-/// By default, it listens only on a Unix socket. It is killed when this is dropped.
+/// A standalone test server, which is killed on drop. By default it listens only on a Unix socket.
 ///
-/// A test that looks into the server runs it in its own process, with [`flags`](TestServer::flags).
+/// A test that needs access to the server's internals can run it in-process instead, using the
+/// settings from [`flags`](TestServer::flags).
 pub struct TestServer {
-    /// Dropped before the directory.
+    /// The server process, declared first so that it is killed before its directory is deleted.
     process: Option<Process>,
     flags: Vec<(String, String)>,
     directory: TempDir,
@@ -30,7 +31,7 @@ impl Default for TestServer {
 }
 
 impl TestServer {
-    /// A server that is not started yet.
+    /// Prepares a server in a new temporary directory without starting it.
     pub fn new() -> TestServer {
         let directory = tempfile::tempdir().unwrap();
         let [socket, store] = ["socket", "store"].map(|name| directory.path().join(name));
@@ -49,19 +50,19 @@ impl TestServer {
         settings.iter().fold(self, |server, (name, value)| server.set(name, value))
     }
 
-    /// Removes a flag, so that the default or the file of settings applies.
+    /// Removes a flag, so that the value from the configuration file or the default applies.
     pub fn unset(mut self, name: &str) -> TestServer {
         self.flags.retain(|(known, _)| known != name);
         self
     }
 
-    /// Changes a setting for the next start.
+    /// Changes a setting, which takes effect the next time the server starts.
     pub fn configure(&mut self, name: &str, value: impl Display) {
         self.flags.retain(|(known, _)| known != name);
         self.flags.push((name.to_owned(), value.to_string()));
     }
 
-    /// Also listens on a free TCP port.
+    /// Makes the server listen on a free TCP port in addition to its Unix socket.
     pub fn with_port(self) -> TestServer {
         self.set("port", free_port("127.0.0.1"))
     }
@@ -71,7 +72,7 @@ impl TestServer {
         self.start_with(&[])
     }
 
-    /// As `start`, with more arguments.
+    /// Starts `aryavarth serve` with extra arguments and waits until it listens.
     pub fn start_with(self, arguments: &[&str]) -> TestServer {
         program("aryavarth-server");
         self.spawn(isolated(&program("aryavarth")).arg("serve").args(arguments))
@@ -103,7 +104,7 @@ impl TestServer {
             && (self.port() == 0 || TcpStream::connect(("127.0.0.1", self.port())).is_ok())
     }
 
-    /// The names and values of the settings.
+    /// Returns the names and values of the configured settings.
     pub fn flags(&self) -> &[(String, String)] {
         &self.flags
     }
@@ -125,7 +126,8 @@ impl TestServer {
         self.get("dir").into()
     }
 
-    /// The temporary directory. By default, it has the store, the socket and the log.
+    /// Returns the temporary directory, which by default contains the store, the socket and the
+    /// log.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
@@ -141,7 +143,7 @@ impl TestServer {
         Connection::at_socket(self.socket()).unwrap()
     }
 
-    /// A connection for a test that sends and reads bytes.
+    /// Opens a raw connection, for tests that send and receive protocol bytes directly.
     pub fn stream(&self) -> UnixStream {
         let stream = UnixStream::connect(self.socket()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -156,22 +158,24 @@ impl TestServer {
         self.process.as_ref().is_some_and(|process| process.status().is_none())
     }
 
-    /// Waits until the server has ended by itself, as after `SHUTDOWN`. Returns the exit code.
+    /// Waits for the server to exit on its own, for example after `SHUTDOWN`, and returns its exit
+    /// code.
     pub fn await_end(&mut self) -> Option<i32> {
         self.process.take().unwrap().await_end().expect("the server does not end").code()
     }
 
-    /// Ends the server as a crash does.
+    /// Kills the server without a graceful shutdown.
     pub fn kill(self) {
         drop(self);
     }
 
-    /// As [`kill`](TestServer::kill), but it can be started again.
+    /// Kills the server like [`kill`](TestServer::kill), but keeps its directory and settings so
+    /// that it can be restarted.
     pub fn crash(&mut self) {
         self.process = None;
     }
 
-    /// A graceful shutdown. Returns the exit code.
+    /// Shuts the server down gracefully and returns its exit code.
     pub fn terminate(mut self) -> Option<i32> {
         self.process.as_mut().unwrap().terminate().expect("the server does not end").code()
     }

@@ -1,15 +1,18 @@
-//! Waits for a condition.
+//! Helpers that poll until a condition holds.
 
 use std::time::{Duration, Instant};
 
 use crate::watch::check_processes;
 
-/// How long anything may take before a test fails. A busy machine must cause no false alarm.
+/// How long any operation may take before a test fails. The limit is generous so that a busy
+/// machine does not cause spurious failures.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two attempts grows with the wait, within these limits.
+/// The minimum and maximum pause between polling attempts. The pause grows with the time already
+/// spent waiting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
-/// Calls `find` until it returns a value. `None` after the timeout. Panics if a server fails.
+/// Calls `find` until it returns a value, or returns `None` once `timeout` has elapsed. Panics if a
+/// server fails during the wait.
 pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();
     loop {

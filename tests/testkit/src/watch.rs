@@ -1,7 +1,7 @@
-//! Fails a test if one of its servers panics, crashes or ends unasked.
+//! Fails a test if one of its servers panics, crashes or exits unexpectedly.
 //!
-//! Each [`Process`](crate::Process) is checked in every wait of the thread that has started it, and
-//! once more after its end. The failure is a panic, so no retry of a request can hide it.
+//! Each [`Process`](crate::Process) is checked whenever the thread that started it waits, and once
+//! more after it exits. A failure is raised as a panic, so that retrying a request cannot hide it.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -14,9 +14,11 @@ use rustix::process::Signal;
 
 use crate::process::last_lines;
 
-/// The messages of the server's panic hook, of Rust's own, and of the server's crash handler.
+/// Text that identifies a failure in a log, as written by the server's panic hook, Rust's default
+/// hook and the server's crash handler.
 const PANIC_MESSAGES: [&str; 3] = ["thread panicked", "panicked at", "process crashed by"];
-/// The exit code of a server after a panic. Its log may be in a file that the test does not know.
+/// The exit code of a server after a panic. It is checked in addition to the log, because the
+/// server may log to a file unknown to the test.
 const PANICKED: i32 = 15;
 const CRASHES: [Signal; 4] = [Signal::ABORT, Signal::BUS, Signal::ILL, Signal::SEGV];
 
@@ -30,12 +32,12 @@ pub(crate) struct Watched {
     pub child: Child,
     pub may_exit: bool,
     log: File,
-    /// What this process has logged until the last check.
+    /// The output of this process up to the most recent check.
     output: Vec<u8>,
 }
 
 impl Watch {
-    /// `log` is at the position where the output of `child` begins.
+    /// Starts monitoring `child`. `log` must be positioned at the start of the child's output.
     pub fn begin(child: Child, log: File) -> Arc<Watch> {
         let watched = Watched { child, may_exit: false, log, output: Vec::new() };
         let watch = Arc::new(Watch(Mutex::new(watched)));
@@ -52,7 +54,8 @@ impl Watch {
 }
 
 impl Watched {
-    /// Panics if the process has failed. Returns its status, or `None` while it runs.
+    /// Returns the exit status of the process, or `None` if it is still running. Panics if the
+    /// process has failed.
     pub fn check(&mut self) -> Option<ExitStatus> {
         let status = self.child.try_wait().unwrap();
         let Some(fault) = self.fault(status) else { return status };
@@ -64,7 +67,7 @@ impl Watched {
     }
 
     fn fault(&mut self, status: Option<ExitStatus>) -> Option<String> {
-        // The last line may have been incomplete.
+        // Scan the last line again, because it may have been incomplete at the previous check.
         let unchecked = self.output.iter().rposition(|byte| *byte == b'\n').unwrap_or(0);
         self.log.read_to_end(&mut self.output).unwrap();
         let text = String::from_utf8_lossy(&self.output[unchecked..]);
@@ -81,30 +84,33 @@ impl Watched {
     pub fn kill(&mut self) {
         if self.child.try_wait().unwrap().is_none() {
             self.child.kill().unwrap();
-            // A process that was already exiting has another status.
+            // Only excuse the exit if our signal caused it. A process that was already exiting has
+            // a different status.
             self.may_exit |= self.child.wait().unwrap().signal() == Some(Signal::KILL.as_raw());
         }
         self.check();
     }
 }
 
-/// Panics if a process that this thread has started has failed.
+/// Panics if any process started by this thread has failed.
 pub fn check_processes() {
     for watch in STARTED.with_borrow(Vec::clone).iter().filter_map(Weak::upgrade) {
         watch.lock().check();
     }
 }
 
-/// For servers within the test program: a panic in one of their threads ends the program, as it
-/// ends a server. Many such threads are never joined, and a runtime ignores the panics of tasks.
+/// Makes a panic in any thread of an in-process server exit the test program, just as it would exit
+/// a real server. Otherwise it could go unnoticed, because many of these threads are never joined
+/// and the async runtime ignores panics in tasks.
 pub fn exit_on_server_panic() {
     exit_on_panic_in(|| {
         std::thread::current().name().is_some_and(|it| it.starts_with("aryavarth-"))
     });
 }
 
-/// As [`exit_on_server_panic`], for nodes that share a thread with their test. `is_server` shows whether
-/// the code that panics belongs to a node. The first call in a program decides.
+/// Installs a panic hook like [`exit_on_server_panic`], for nodes that share a thread with their
+/// test. `is_server` returns whether the panicking code belongs to a node. Only the first call in a
+/// program has an effect.
 pub fn exit_on_panic_in(is_server: fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -115,15 +121,16 @@ pub fn exit_on_panic_in(is_server: fn() -> bool) {
             }
             let thread = std::thread::current();
             let name = thread.name().unwrap_or_default();
-            // The output of `eprintln` is captured, and would be lost.
+            // Write to stderr directly, because the test harness captures `eprintln` output and it
+            // would be lost on exit.
             let _ = writeln!(io::stderr(), "server thread {name} {panic}");
             std::process::exit(PANICKED);
         }));
     });
 }
 
-/// Proves that a harness has called [`exit_on_panic_in`]. Runs the calling test, whose name is `test`,
-/// in a child process. There, `plant` must cause a panic with the text `planted` in a node.
+/// Verifies that a test harness has called [`exit_on_panic_in`]. The calling test, named `test`, is
+/// run again in a child process, where `plant` must make a node panic with the message `planted`.
 pub fn assert_panic_ends_program(test: &str, plant: impl FnOnce()) {
     const CHILD: &str = "TEST_PLANTS_PANIC";
     if std::env::var_os(CHILD).is_some() {

@@ -1,4 +1,5 @@
-//! Events in which the data leaves as an export or a backup, and a site continues with it.
+//! Events that export or back up the data, and then continue the run with data restored from that
+//! copy.
 
 use crate::client::{call, info, text, words_with};
 use crate::contents::now;
@@ -28,7 +29,7 @@ pub fn restore_invalid(world: &mut World<'_>, lines: &[String]) -> Result {
     of_server(world, lines)
 }
 
-/// Exports the directory of a single server, or a running cluster.
+/// Exports the data from a stopped standalone server's directory, or from a running cluster.
 fn export(world: &mut World<'_>, arguments: &[&str]) -> Result {
     let (option, source) = if world.configuration.has("topology=single") {
         world.site.stop()?;
@@ -39,7 +40,7 @@ fn export(world: &mut World<'_>, arguments: &[&str]) -> Result {
     world.command_line(&[&[option, &source, "export"], arguments].concat()).map(drop)
 }
 
-/// Continues with a store that the command line creates.
+/// Creates a new store by running the CLI `command`, verifies it, and moves the site onto it.
 fn continue_with(world: &mut World<'_>, command: &[&str]) -> Result {
     let dir = world.path("site");
     world.command_line(&[&["--dir", &dir], command].concat())?;
@@ -54,7 +55,8 @@ pub fn export_jsonl(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["import", &file])
 }
 
-/// A Redis loads the file, too.
+/// Exports an RDB file, checks that a real Redis can load it, and continues with a store imported
+/// from it.
 pub fn export_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let file = world.path("all.rdb");
@@ -85,7 +87,7 @@ pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let backup = world.path("backup");
     let port = world.site.port();
-    // A periodic save may be running.
+    // Retry the command, because a periodic save may be in progress.
     retry("BGSAVE TO", || call(port, &format!("BGSAVE TO {backup}")).map_err(Failure::transient))?;
     eventually("the backup", || Ok(info(port, "rdb_bgsave_in_progress")? == "0"))?;
     continue_with(world, &["restore", &backup])
@@ -110,10 +112,10 @@ pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
     undo_mistakes(world, &[&backup])
 }
 
-/// The same with a moment of the continuous backup.
+/// Rolls the running site back to a point in time, using the continuous backup.
 pub fn roll_back_to_time(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    // The first full backup must be older than the moment.
+    // The first full backup must be older than the timestamp to restore.
     await_backup(world)?;
     let moment = timestamp(now() + 200);
     let history = await_backup(world)?;
@@ -129,10 +131,10 @@ fn undo_mistakes(world: &World<'_>, source: &[&str]) -> Result {
     world.command_line(&[&restore, source].concat()).map(drop)
 }
 
-/// Waits until the continuous backup has all writes so far. Returns its history: a store that
-/// was loaded from the files of a Redis has begun another one.
+/// Waits until the continuous backup contains all writes so far, and returns its history ID. There
+/// can be several histories, because a store loaded from Redis files starts a new one.
 fn await_backup(world: &World<'_>) -> Result<String> {
-    // The clock of a cluster may be a little ahead.
+    // Add a margin, because a cluster's clock may be slightly ahead.
     let goal = timestamp(now() + 200);
     retry("the continuous backup", || {
         linger(300);
@@ -160,7 +162,8 @@ pub fn restore_continuous(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["restore", &world.site.backups.clone(), "--history", &history])
 }
 
-/// The site starts again with empty disks and the same `backup-to`. The backup must survive that.
+/// Restarts the site with empty disks and the same `backup-to`, and checks that the existing backup
+/// can still be restored.
 pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;

@@ -7,7 +7,8 @@ use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::script::halves;
 use crate::world::World;
 
-/// Longer than the pause of the balancer after an election.
+/// How long the slot map must stay unchanged to count as stable. This exceeds the balancer's pause
+/// after an election.
 const REST: Duration = Duration::from_secs(7);
 
 pub fn sentinel_failover(world: &mut World<'_>, lines: &[String]) -> Result {
@@ -23,7 +24,8 @@ pub fn sentinel_failover(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(&after)
 }
 
-/// Two nodes are lost with their disks. The third continues alone, and two empty ones join it.
+/// Loses two of three nodes with their disks, recovers the cluster from the survivor, and then adds
+/// two empty nodes.
 pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
@@ -51,8 +53,8 @@ pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
     await_rest(world)
 }
 
-/// The directories become a new cluster, as snapshots of different times do: one node is killed
-/// before the second half of the writes, and the others after it.
+/// Forks a new cluster from the nodes' directories. To mimic disk snapshots taken at different
+/// times, one node is killed before the second half of the writes and the others after it.
 pub fn fork(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
@@ -71,7 +73,8 @@ pub fn fork(world: &mut World<'_>, lines: &[String]) -> Result {
     await_rest(world)
 }
 
-/// If a shard has two replicas, both have all earlier writes when this returns.
+/// Commits a write on every shard. With only two replicas running, this ensures that both have all
+/// earlier writes.
 fn write_to_each_shard(world: &World<'_>) -> Result {
     retry("a write to each shard", || {
         let mut client = world.site.endpoint().connect()?;
@@ -96,7 +99,8 @@ pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
         Ok(groups.saturating_sub(1))
     };
     let count = retry("the shards", shards)?;
-    // The other keys have few slots, and no split would divide them.
+    // Write keys across many hash slots, because the existing keys occupy too few slots for a split
+    // to separate them.
     let keys = 0..500;
     let value = "x".repeat(1000);
     world.write(&Vec::from_iter(keys.clone().map(|key| format!("SET spread{key} {value}"))))?;
@@ -109,7 +113,7 @@ pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
     await_rest(world)
 }
 
-/// Waits until no shard moves: the check lists the keys of one node after another.
+/// Waits until shards stop moving, because the comparison lists the keys one node at a time.
 fn await_rest(world: &mut World<'_>) -> Result {
     world.site.await_health()?;
     if world.configuration.has("topology=replicated") {

@@ -1,4 +1,4 @@
-//! Events in which commands or indexes fail, and the data must stay.
+//! Events in which commands or search indexes fail, which must not affect the stored data.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,19 +14,22 @@ use crate::world::World;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 const INTERNAL: &str = "internal error";
-/// Counts the hashes of [`contain_panics`] in an index that each run has.
+/// A query that counts the hashes written by [`contain_panics`], using an index that exists in
+/// every run.
 const SEARCH: &str = "FT.SEARCH hashes @m1:{planted} LIMIT 0 0 DIALECT 2 TIMEOUT 0";
-/// The reply to it while half of these hashes panic.
+/// The expected reply to `SEARCH` while indexing panics on three of the six hashes.
 const SOUND_HASHES: &str = "[3]";
 
-/// Plants panics in indexing, in searches and in commands. Afterwards, all hashes must be found again.
+/// Injects panics into indexing, searches and commands. Once the panics are removed, all hashes
+/// must be searchable again.
 pub fn contain_panics(world: &mut World<'_>, lines: &[String]) -> Result {
     if !world.can_plant_panics() {
         return operation::restart(world, lines);
     }
     world.site.stop()?;
     for node in &mut world.site.nodes {
-        // The harness fails a run for each panic in the usual log.
+        // Log to a separate file, because the harness fails the run if a panic appears in the usual
+        // log.
         fs::write(own_log(node).0, "")?;
         node.arguments = vec!["--logfile".into(), own_log(node).0.display().to_string()];
         node.environment = vec![("PLANTED_CONTAINED_PANICS", subjects(node))];
@@ -55,7 +58,8 @@ pub fn contain_panics(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)
 }
 
-/// Writes while no node indexes. The indexes must have these writes after the next start.
+/// Writes while indexing is disabled on all nodes. The indexes must include these writes after the
+/// next restart.
 pub fn pause_indexing(world: &mut World<'_>, lines: &[String]) -> Result {
     restart_with(&mut world.site, &["--search-indexing", "no"])?;
     for at in 0..world.site.nodes.len() {
@@ -84,7 +88,8 @@ fn own_log(node: &Server) -> Log {
     Log(node.dir.with_extension("planted.log"))
 }
 
-/// From now on, the node panics when it indexes a key `fatal`, and in the work with this subject.
+/// Makes the node panic from now on when it indexes one of the `fatal` keys or runs the work named
+/// by `subject`.
 fn plant(node: &Server, subject: &str) -> Result {
     let keys = TAGS.map(|tag| format!("key {tag}fatal\n")).concat();
     let new = node.dir.with_extension("planting");
@@ -92,7 +97,7 @@ fn plant(node: &Server, subject: &str) -> Result {
     Ok(fs::rename(new, subjects(node))?)
 }
 
-/// The number of lines in which the node has named a key that panics.
+/// Returns how many times the node has logged a key whose indexing panicked.
 fn failed_keys(node: &Server) -> usize {
     own_log(node).text().matches("}fatal,").count()
 }
@@ -101,11 +106,12 @@ fn search(site: &Site, at: usize) -> Result<String> {
     Ok(text(&site.connect_to_node(at)?.attempt(SEARCH)?))
 }
 
-/// Each node must log more keys than `before`, and find the other hashes.
+/// Checks that each node logs more failed keys than its count in `before`, and still finds the
+/// other hashes.
 fn check_indexing(site: &Site, before: &[usize]) -> Result {
     for (at, node) in site.nodes.iter().enumerate() {
         eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;
-        // A follower may lag.
+        // Retry the search, because a follower may lag.
         retry("the hashes that do not panic", || match search(site, at)? {
             found if found == SOUND_HASHES => Ok(()),
             found => Err(Failure::Disturbed(found)),
@@ -114,7 +120,8 @@ fn check_indexing(site: &Site, before: &[usize]) -> Result {
     Ok(())
 }
 
-/// While one node panics in each search, the searches that need it fail. None returns a part of the keys.
+/// Makes each node in turn panic in every search, and checks that searches that depend on it fail
+/// instead of returning partial results.
 fn check_searches(site: &Site) -> Result {
     let mut failures = 0;
     for node in &site.nodes {
@@ -128,14 +135,16 @@ fn check_searches(site: &Site) -> Result {
             failures += usize::from(reply.contains(INTERNAL));
         }
     }
-    // Each node of a replicated server fails once. The leader of a shard fails the searches of all nodes.
+    // Expect at least one failure per node. In a replicated server each node fails its own search,
+    // while in a sharded cluster a panicking shard leader fails the searches of all nodes.
     match failures >= site.nodes.len() {
         true => Ok(()),
         false => Err(Failure::Disturbed(format!("only {failures} searches have failed"))),
     }
 }
 
-/// The model gets none of these commands, so a remaining write is a difference.
+/// Checks that panicking commands return an error. The model never receives them, so any write that
+/// is not rolled back shows up in the next comparison.
 fn check_commands(site: &Site) -> Result {
     site.nodes.iter().try_for_each(|node| plant(node, "rpush"))?;
     for tag in TAGS {

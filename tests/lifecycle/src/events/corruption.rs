@@ -8,15 +8,16 @@ use crate::process::Server;
 use crate::script::halves;
 use crate::world::World;
 
-/// Each node gets a flipped bit in another field of a large hash. The scrub that repairs them also
-/// compares the replicas, and must find no difference in what earlier events have left.
+/// Flips a bit in a different field of a large hash on each node and waits for the scrub to repair
+/// it. The scrub also compares the replicas, and must find no differences in the data left by
+/// earlier events.
 pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
     let run = fastrand::u64(..);
     let field = |node: usize| format!("field-{run}-of-{node}");
     let mut writes = vec!["HSET flipped @pairs:0:100:100".to_owned()];
-    // A shorter field would share a block, which the next one replaces.
+    // Use a long value, because a short field would share a block that the next write replaces.
     let value = "x".repeat(300);
     writes.extend(
         (0..world.site.nodes.len()).map(|node| format!("HSET flipped {} {value}", field(node))),
@@ -25,7 +26,7 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     let repairs = |node: &Server| node.log().matches("corrupt record repaired").count();
     let earlier: Vec<usize> = world.site.nodes.iter().map(repairs).collect();
     for (at, node) in world.site.nodes.iter().enumerate() {
-        // An entry must be applied before it becomes corrupt.
+        // Wait until the replica has applied the entry before corrupting it.
         let mut client = world.site.connect_to_node(at)?;
         client.call("READONLY")?;
         let read = format!("HGET flipped {}", field(at));
@@ -45,8 +46,9 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_health()
 }
 
-/// Flips a bit in the first record that contains these bytes. The event awaits only one repair.
-/// A second corrupt record, such as one of the change stream, could make the leader step down.
+/// Flips a bit in the first record that contains `bytes`. Only one record is corrupted because the
+/// event waits for only one repair, and a second corrupt record, for example in the change stream,
+/// could make the leader step down.
 fn flip(node: &Server, bytes: &[u8]) -> Result {
     for entry in fs::read_dir(node.dir.join("segments"))? {
         let path = entry?.path();

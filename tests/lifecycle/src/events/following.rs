@@ -1,4 +1,4 @@
-//! Events in which we follow a Redis, or a Redis follows us.
+//! Events in which the site replicates from a Redis, or a Redis replicates from the site.
 
 use super::operation;
 use crate::arguments::expand;
@@ -16,12 +16,13 @@ pub(super) fn begin_following(world: &World<'_>, source: &Server) -> Result {
     await_online(source)
 }
 
-/// Waits until a replica has the snapshot of `source`. It writes nothing to the source's stream.
+/// Waits until a replica has received the snapshot of `source`, without adding anything to the
+/// replication stream.
 pub(super) fn await_online(source: &Server) -> Result {
     eventually("a snapshot to be sent", || Ok(info(source.port, "slave0")?.contains("online")))
 }
 
-/// The connection is cut half way.
+/// Makes the site replicate from a Redis, dropping the connection halfway through the writes.
 pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     let source = Endpoint::of(&peer);
@@ -35,7 +36,8 @@ pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.promote()
 }
 
-/// A replica passes on the stream of its primary, which does not select its database again for us.
+/// Makes the site replicate from a Redis replica. That replica forwards its primary's stream
+/// unchanged, so the site does not get a fresh `SELECT` when it connects.
 pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     let middle = world.replica_of(peer.port)?;
@@ -51,10 +53,11 @@ pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.promote()
 }
 
-/// The source has other data, and dies while it sends them. Ours must stay.
+/// Replicates from a source that dies while sending a snapshot of different data. The site's
+/// existing data must survive.
 pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    // The snapshot would take two minutes.
+    // Slow the snapshot down so that it would take two minutes to complete.
     let mut peer = world.empty_peer("rdb-key-save-delay 100000")?;
     let fill = (0..1200).map(|at| expand(&format!("SET foreign{at} @bytes:5000"), peer.port));
     Client::connect(peer.port)?.require(&fill.collect::<Result<Vec<_>>>()?.concat())?;
@@ -62,14 +65,15 @@ pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
     eventually("the snapshot to begin", || Ok(info(peer.port, "rdb_bgsave_in_progress")? == "1"))?;
     linger(900);
     peer.allow_exit();
-    // This also ends the process that writes the snapshot.
+    // `SHUTDOWN` also terminates the child process that is writing the snapshot.
     let _ = Client::connect(peer.port)?.attempt("SHUTDOWN NOSAVE NOW");
     peer.kill();
     world.compare("our replica without a source", &world.site.endpoint())?;
     world.site.promote()
 }
 
-/// The server may refuse the command or accept it, but must keep its data.
+/// Points `REPLICAOF` at the site's own leader. The server may accept or reject the command, but
+/// must keep its data.
 pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let leader = world.site.leader()?;
@@ -82,7 +86,8 @@ pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.promote()
 }
 
-/// A single server without `replicaof` in its settings starts as a primary. A cluster goes on.
+/// Restarts the site while it replicates from a Redis. A standalone server without `replicaof` in
+/// its settings must come back as a primary, whereas a cluster resumes replicating.
 pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     let source = Endpoint::of(&peer);
@@ -103,7 +108,8 @@ pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Resul
     world.site.promote()
 }
 
-/// The way back from a move. The connection is cut half way.
+/// Makes a Redis replicate from the site, as when rolling back a migration. The connection is
+/// dropped halfway through the writes.
 pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
     let replica = world.replica_of(world.site.port())?;
     let (before, after) = halves(lines);
@@ -113,7 +119,8 @@ pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
     compare_replica(world, &replica)
 }
 
-/// Our leader, or our only server, is killed. The Redis that follows must need no second snapshot.
+/// Kills the site's leader or only server, and checks that a Redis replica resumes without a second
+/// full synchronization.
 pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
     let leader = world.site.leader()?;
     let nodes = &world.site.nodes;
@@ -135,7 +142,8 @@ pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
 }
 
 fn compare_replica(world: &mut World<'_>, replica: &Server) -> Result {
-    // The replica learns from us that keys have expired.
+    // Wait for imminent deadlines before detaching the replica, which relies on the site to notify
+    // it that keys have expired.
     world.wanted()?;
     world.await_replica(&world.site.endpoint(), &Endpoint::of(replica))?;
     call(replica.port, "REPLICAOF NO ONE")?;
@@ -143,7 +151,8 @@ fn compare_replica(world: &mut World<'_>, replica: &Server) -> Result {
     world.compare("the Redis that followed", &Endpoint::of(replica))
 }
 
-/// Our site, a Redis, and another server of ours.
+/// Replicates through a chain that runs from the site to a Redis, and from there to another
+/// Aryavarth server.
 pub fn be_followed_by_chain(world: &mut World<'_>, lines: &[String]) -> Result {
     let middle = world.replica_of(world.site.port())?;
     let (before, after) = halves(lines);
@@ -157,7 +166,8 @@ pub fn be_followed_by_chain(world: &mut World<'_>, lines: &[String]) -> Result {
     world.compare("the end of the chain", &last.endpoint())
 }
 
-/// A Redis only logs that a command of its primary has failed.
+/// Checks the replica's log for replicated commands that failed, because Redis only reports such
+/// failures there.
 fn require_no_refusal(replica: &Server) -> Result {
     match replica.log().lines().find(|line| line.contains("CRITICAL")) {
         Some(line) => fault(format!("the replica has refused a command: {line}")),

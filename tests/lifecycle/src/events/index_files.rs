@@ -1,4 +1,4 @@
-//! Events after which the files of search indexes cannot be trusted, or cannot be written.
+//! Events that make the files of search indexes untrustworthy or unwritable.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +13,7 @@ const SEGMENTS: &str = "search";
 const CHECKPOINT: &str = "segments/search-checkpoint";
 const SEARCH: &str = "FT.SEARCH hashes * LIMIT 0 0 TIMEOUT 0";
 
-/// Documents that fill a tiny buffer several times.
+/// Returns commands that write enough documents to fill a tiny index buffer several times.
 fn documents(tag: &str) -> Vec<String> {
     (0..9).map(|key| format!("HSET filed{key} m1 {tag} m2 quick,brown,fox count {key}")).collect()
 }
@@ -25,7 +25,7 @@ fn segment_files(node: &Server) -> Vec<PathBuf> {
     files
 }
 
-/// Stops the site, once each node has files.
+/// Writes some documents and stops the site once every node has index files on disk.
 fn stop_with_files(world: &mut World<'_>) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
@@ -43,7 +43,8 @@ fn copy(from: &Path, to: &Path) -> Result {
         .map(drop)
 }
 
-/// Changes the checkpoint, one file of a segment, or all of them.
+/// Stops the site, applies `change` to each node's index checkpoint, one segment file or all
+/// segment files, and restarts it.
 fn spoil(world: &mut World<'_>, lines: &[String], change: impl Fn(&Path) -> Result) -> Result {
     stop_with_files(world)?;
     for (turn, node) in (lines.concat().len()..).zip(&world.site.nodes) {
@@ -71,7 +72,8 @@ pub fn corrupt(world: &mut World<'_>, lines: &[String]) -> Result {
     })
 }
 
-/// The files are older than the log. Each node but the first gets those of another store.
+/// Restores index files that are older than the log. They are taken from the first node, so on the
+/// other nodes they also belong to a different store.
 pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     let kept = PathBuf::from(world.path("index-files"));
@@ -87,8 +89,8 @@ pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// The files have writes that the log has lost, as after a power cut on a disk that ignores syncs. Other
-/// writes then get their sequences.
+/// Installs index files containing writes that the log has lost, as after a power failure on a disk
+/// that ignores syncs. Later writes have reused the sequence numbers of the lost ones.
 pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     let kept = PathBuf::from(world.path("log"));
@@ -112,7 +114,8 @@ pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
     })
 }
 
-/// A node gets a Raft snapshot while its files have the keys from before.
+/// Makes a node install a Raft snapshot while its index files still reflect the keys from before
+/// the snapshot.
 pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
@@ -131,14 +134,14 @@ pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
     behind.start()?;
     behind.arguments.clear();
     eventually("a snapshot", || Ok(snapshots(&behind) > earlier))?;
-    // It must also find the changes of the snapshot in its log.
+    // Restart the node, which must then also recover the snapshot's changes from its log.
     behind.kill();
     behind.start()?;
     world.site.nodes.insert(0, behind);
     world.site.await_health()
 }
 
-/// The folder of the segments is on a volume without free space, and later on the usual one.
+/// Temporarily puts the directory of the index segments on a volume with no free space.
 pub fn fill_disk(world: &mut World<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     for node in &world.site.nodes {

@@ -11,10 +11,11 @@ use crate::failure::{Result, eventually, fault, linger};
 use crate::site::Endpoint;
 use crate::world::World;
 
-/// The list and the counter of each writer begin with one of these.
+/// The key prefix for each concurrent writer's list and counter.
 const WRITERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
 
-/// Each acknowledged transaction must survive. The one in flight is whole or absent.
+/// Kills the site during concurrent transactions. Every acknowledged transaction must survive, and
+/// those in flight must be applied completely or not at all.
 pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.write(&WRITERS.map(|name| format!("UNLINK {name}-list {name}-count")))?;
@@ -31,7 +32,8 @@ pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
         waited.map(|()| counts)
     })?;
     world.site.start()?;
-    // A new leader decides on the writes in flight before it accepts others.
+    // Wait until the site is writable, because a new leader resolves the writes in flight before
+    // accepting others.
     world.site.await_writable()?;
     for (name, acknowledged) in WRITERS.into_iter().zip(acknowledged) {
         let found = text(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
@@ -49,7 +51,7 @@ fn transaction(name: &str, number: usize) -> [Vec<Vec<u8>>; 4] {
         .map(words)
 }
 
-/// Returns the number of acknowledged transactions.
+/// Sends transactions until one fails, and returns the number that were acknowledged.
 fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
     let Ok(mut client) = Client::connect(port) else { return 0 };
     let is_acknowledged = |number: &usize| {
@@ -60,12 +62,13 @@ fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
     (0..).take_while(is_acknowledged).count()
 }
 
-/// The source and our site die while the site loads a snapshot. All data is then old, or all is new.
+/// Kills both the source and the site while the site is loading a snapshot. Afterwards, the data
+/// must be either entirely old or entirely new.
 pub fn kill_while_loading(world: &mut World<'_>, lines: &[String]) -> Result {
     let old = world.wanted()?;
     let mut peer = world.peer()?;
     world.write_to(&Endpoint::of(&peer), lines)?;
-    // These make the load long, and differ from the old data in each shard.
+    // The ballast keys prolong the load and make the new data differ from the old in every shard.
     let keys = || (0..240).map(|at| format!("{{{}}}ballast{at}", ["a", "b", "c"][at % 3]));
     let each = |line: &str| keys().map(|key| line.replace('?', &key)).collect::<Vec<_>>();
     world.write_to(&Endpoint::of(&peer), &each("SADD ? @members:0:150"))?;

@@ -11,7 +11,8 @@ use crate::world::World;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
-/// Fills two segments with similar values, and waits until one is compressed. They stay for later events.
+/// Fills two segments with similar values and waits until one is compressed. The values are left in
+/// place for later events.
 pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     let session =
         |at: usize| (0..200).map(move |field| format!("field-{field}={:08};", at * field));
@@ -19,13 +20,14 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     let is_cluster = world.configuration.has("topology!=single");
     for first in (0..560).step_by(140) {
         world.write(&(first..first + 140).map(set).collect::<Vec<_>>())?;
-        // A replicated server's meta group, which has few entries, gets one in each segment.
+        // Change a setting so that a replicated server's meta group, which is rarely written, has
+        // an entry in each segment.
         if is_cluster {
             world.site.configure(&format!("CONFIG SET raft-log-keep {}", 1_000_000 + first))?;
         }
     }
     world.write(lines)?;
-    // Compaction leaves a segment alone while a Raft log has entries in it.
+    // Purge the Raft logs, because compaction skips a segment while it still holds their entries.
     if is_cluster {
         world.site.configure("CONFIG SET raft-log-keep 0")?;
     }
@@ -35,7 +37,8 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     if is_cluster { world.site.configure("CONFIG SET raft-log-keep 100000000") } else { Ok(()) }
 }
 
-/// Writes twice the limit, but deletes it as it goes: nothing may be evicted or refused.
+/// Writes a total of twice the memory limit while deleting it along the way. No key may be evicted
+/// and no write rejected.
 pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let mut round: Vec<String> =
@@ -44,7 +47,8 @@ pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
     (0..8).try_for_each(|_| world.write(&round))
 }
 
-/// The limit is what the model needs for the data, which includes many short elements.
+/// Checks that the data, which includes many short elements, fits when `maxmemory` is set to the
+/// memory that the model uses for it.
 pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let keys = || (0..12).map(|at| format!("{}fit{at}", TAGS[at % 3]));
@@ -91,14 +95,16 @@ pub fn consume_above_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     set_limit(0)
 }
 
-/// Writes more than the limit. Each key is then whole or absent, as its policy allows.
+/// Writes more than the memory limit. Each key must then be intact or, if the eviction policy
+/// allows it, completely gone.
 pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     const FILLERS: usize = 3000;
     world.write(lines)?;
     let endpoint = world.site.endpoint();
     let policy = world.configuration.choice("maxmemory");
     let mut wanted = world.wanted()?;
-    // The first fillers live longest, so their age must not decide.
+    // The oldest filler keys get the longest TTLs, which distinguishes eviction by TTL from
+    // eviction by age.
     let filler = |at: usize| format!("{}filler{at}", TAGS[at % 3]);
     let mut client = endpoint.connect()?;
     let mut refused = 0;
@@ -127,7 +133,7 @@ pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     if let Some(length) = lengths.iter().find(|it| *it != "0" && *it != "4000") {
         return fault(format!("a value of 4000 bytes has {length}"));
     }
-    // Redis samples keys, so it may evict a few of these.
+    // Tolerate the eviction of a few long-lived keys, which Redis's sampling would also allow.
     let kept = lengths[..200].iter().filter(|it| *it != "0").count();
     if policy == "volatile-ttl" && kept < 150 {
         return fault(format!("volatile-ttl has kept {kept} of the 200 fillers that live longest"));

@@ -18,14 +18,15 @@ fn catch_up(world: &World<'_>, site: &Site, port: u16) -> Result<String> {
     world.command_line(&["migrate", &url(port), "--to", &site.address()])
 }
 
-/// A new site that follows the server at `port`.
+/// Starts a new site that replicates from the server at `port`.
 fn begin(world: &World<'_>, port: u16) -> Result<Site> {
     let site = world.site_in(&world.path("site"), &world.configuration)?;
     catch_up(world, &site, port)?;
     Ok(site)
 }
 
-/// `port` is the one that `begin` got.
+/// Completes the migration and switches the test to `site`. `port` must be the one passed to
+/// `begin`.
 fn finish(world: &mut World<'_>, site: Site, port: u16) -> Result {
     catch_up(world, &site, port)?;
     world.command_line(&["migrate", "finish", "--to", &site.address()])?;
@@ -52,7 +53,7 @@ pub fn from_us(world: &mut World<'_>, lines: &[String]) -> Result {
     finish(world, site, port)
 }
 
-/// The Sentinel promotes a replica half way.
+/// Migrates from a Sentinel-managed Redis, with a failover halfway through the writes.
 pub fn from_sentinel(world: &mut World<'_>, lines: &[String]) -> Result {
     let first = world.peer()?;
     let second = world.replica_of(first.port)?;
@@ -78,7 +79,8 @@ pub fn from_sentinel(world: &mut World<'_>, lines: &[String]) -> Result {
     finish(world, site, sentinel.port)
 }
 
-/// A Redis Cluster of two primaries gets half of the keys before we follow it, and half afterwards.
+/// Migrates from a Redis Cluster with two primaries, which receives half of the keys before the
+/// migration starts and half during it.
 pub fn from_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.kill();
@@ -136,7 +138,8 @@ fn copy_keys(model: &mut Client, keys: &[Name], primaries: &[Server]) -> Result 
     Ok(())
 }
 
-/// `import --from` copies the keys with the commands of a client.
+/// Migrates from a Redis with `import --from`, which copies the keys using ordinary client
+/// commands.
 pub fn import(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     world.write_to(&Endpoint::of(&peer), lines)?;

@@ -1,4 +1,5 @@
-//! Events in the life of one site: restarts, failovers, and changes of settings and users.
+//! Routine operational events on a single site: restarts, failovers, and changes to settings and
+//! users.
 
 use aryavarth_resp::Value;
 
@@ -15,7 +16,8 @@ pub fn restart(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// Each durability keeps acknowledged writes when only the process dies.
+/// Kills and restarts the site. Acknowledged writes must survive in every durability mode, because
+/// only the process dies.
 pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     undo_at_limit(world)?;
@@ -23,7 +25,8 @@ pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// Sends a transaction that exceeds a limit. The model does not get it, so a remaining write is a difference.
+/// Sends a transaction that exceeds a limit and must be rolled back. The model never receives it,
+/// so any leftover write shows up in the next comparison.
 fn undo_at_limit(world: &World<'_>) -> Result {
     let too_long = format!("SET {{a}}{} 1", "k".repeat(70_000));
     let lines = ["MULTI", "RPUSH {a}undone 1", too_long.as_str(), "EXEC"];
@@ -35,7 +38,7 @@ fn undo_at_limit(world: &World<'_>) -> Result {
     fault(format!("a transaction beyond a limit was not undone: {reply}"))
 }
 
-/// Kills a leader, writes without it, and starts it again.
+/// Kills a leader, writes while it is down, and then restarts it.
 pub fn failover(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
@@ -44,7 +47,8 @@ pub fn failover(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_writable()?;
     world.write(&after)?;
     leader.start()?;
-    // Clients use the first node, so the next events go through the one that has caught up.
+    // Clients connect to the first node, so this routes later events through the node that had to
+    // catch up.
     world.site.nodes.insert(0, leader);
     world.site.await_health()
 }
@@ -57,7 +61,7 @@ pub fn compact(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// Changes settings between two pipelines, and makes them permanent.
+/// Changes settings between two pipelines and usually persists them with `CONFIG REWRITE`.
 pub fn change_settings(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
@@ -72,12 +76,14 @@ pub fn change_settings(world: &mut World<'_>, lines: &[String]) -> Result {
     if saves(world, turn) { world.site.call_each("CONFIG REWRITE") } else { Ok(()) }
 }
 
-/// A replicated server must keep users and settings even if its files stay old.
+/// Returns whether to save the configuration to disk this time. A replicated server often skips
+/// this, because it must retain users and settings even if its files are stale.
 fn saves(world: &World<'_>, turn: usize) -> bool {
     world.configuration.has("topology!=replicated") || turn.is_multiple_of(3)
 }
 
-/// Later sites start with the ACL file that the model writes here.
+/// Creates and deletes users on both the model and the site. Later sites start from the ACL file
+/// that the model saves here.
 pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let number = lines.len();
@@ -91,7 +97,8 @@ pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
     if saves(world, number) { world.site.configure("ACL SAVE") } else { Ok(()) }
 }
 
-/// A consumer applies the change stream to a copy of the data.
+/// Applies the change stream to a copy of the data, as a consumer would, and compares the result
+/// with the model.
 pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
     let copy = world.peer()?;
     let mut source = world.site.endpoint().connect()?;
@@ -114,7 +121,8 @@ pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
     Client::connect(copy.port)?.one_by_one(&commands)?;
     let mut wanted = world.wanted()?;
     let mut found = Contents::read(&Endpoint::of(&copy), &wanted)?;
-    // The stream has no functions. The copy has a clock of its own, so short deadlines differ.
+    // Ignore functions, which the change stream omits, and short-lived keys, which the copy expires
+    // by its own clock.
     for contents in [&mut wanted, &mut found] {
         contents.libraries.clear();
         contents.keys.retain(|(_, key), _| !key.windows(4).any(|it| it == b"soon"));

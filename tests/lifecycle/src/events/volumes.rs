@@ -1,4 +1,5 @@
-//! Events in which we start on RDB or append-only files, or a Redis starts on ours.
+//! Events in which the site starts from the RDB or append-only files of a Redis, or a Redis starts
+//! from the site's files.
 
 use std::fs;
 use std::path::Path;
@@ -15,16 +16,18 @@ pub fn start_on_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     world.write_to(&Endpoint::of(&peer), lines)?;
     call(peer.port, "SAVE")?;
-    // With `appendonly yes`, a Redis would ignore the file.
+    // Avoid `appendonly yes`, with which Redis would ignore the RDB file.
     let files = if world.configuration.has("files=save") { "files=save" } else { "files=none" };
     take_over(world, peer, files)
 }
 
-/// The volume also has an older `dump.rdb`.
+/// Starts the site from a Redis's append-only files, in a directory that also contains an older
+/// `dump.rdb`.
 pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
-    // Without the preamble, Redis crashes on a module type that cannot be rewritten as commands.
-    // It also leaves out the messages of producers whose entries were removed.
+    // Force the RDB preamble where Redis needs it. Without it, Redis crashes on module types that
+    // cannot be rewritten as commands, and omits the tracked producer messages whose stream entries
+    // were removed.
     let has_preamble = lines.len().is_multiple_of(2)
         || crate::modules::are_any()
         || world.wanted()?.keys.values().any(Entry::may_track_removed_entries);
@@ -41,10 +44,11 @@ pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
     take_over(world, peer, "files=appendonly")
 }
 
-/// A single server loads the volume. The site of the run then starts on its store.
+/// Loads the files of `peer` into a standalone server, and then moves the run's site onto the
+/// resulting store.
 fn take_over(world: &mut World<'_>, mut peer: Server, files: &str) -> Result {
     peer.stop()?;
-    // This waits for short deadlines: they pass while no server runs.
+    // Wait for imminent deadlines now, so that they pass while no server is running on the files.
     world.wanted()?;
     let dir = peer.dir.display().to_string();
     let mut configuration = world.single();
@@ -57,7 +61,8 @@ fn take_over(world: &mut World<'_>, mut peer: Server, files: &str) -> Result {
     world.move_to(&dir)
 }
 
-/// A Redis runs on our volume for a while, and then we do again.
+/// Runs a Redis on the site's data directory for half of the writes, and then restarts the site on
+/// it.
 pub fn lend_volume(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
@@ -76,8 +81,8 @@ pub fn lend_volume(world: &mut World<'_>, lines: &[String]) -> Result {
     start_on_other_files(world)
 }
 
-/// Starts the server after its files were replaced. First removes the stores that earlier loads have
-/// kept, because a start refuses to keep more than a few.
+/// Starts the server after its files were replaced. The old stores kept by earlier loads are
+/// deleted first, because the server refuses to keep more than a few at startup.
 fn start_on_other_files(world: &mut World<'_>) -> Result {
     for entry in fs::read_dir(world.site.dir())? {
         let entry = entry?;
@@ -88,7 +93,7 @@ fn start_on_other_files(world: &mut World<'_>) -> Result {
     world.site.start()
 }
 
-/// A Redis loads a copy of the `dump.rdb` of our running server.
+/// Checks that a Redis can load a copy of the `dump.rdb` saved by the running site.
 pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
@@ -135,18 +140,19 @@ pub fn fail_save(world: &mut World<'_>, lines: &[String]) -> Result {
     world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
 }
 
-/// An operator undoes a mistake with an earlier copy of our `dump.rdb`.
+/// Undoes an accidental write by restoring an earlier copy of the site's `dump.rdb`, as an operator
+/// would.
 pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
     let dir = world.site.nodes[0].dir.clone();
-    // A periodic save may be running.
+    // Retry the command, because a periodic save may be in progress.
     retry("SAVE", || call(port, "SAVE").map_err(Failure::transient))?;
     let backup = fs::read(dir.join("dump.rdb"))?;
     call(port, "SET {a}mistake 1")?;
     world.site.stop()?;
     fs::write(dir.join("dump.rdb"), backup)?;
-    // As in Redis, append-only files have precedence.
+    // Remove the append-only files, which take precedence over `dump.rdb`, as in Redis.
     let append_only = dir.join("appendonlydir");
     if append_only.exists() {
         fs::remove_dir_all(append_only)?;

@@ -1,6 +1,8 @@
-//! Draws a procedure from a seed: for one server and its files, or for a primary and two replicas.
+//! Generates a random procedure from a seed, either for one server and its files or for a primary
+//! with two replicas.
 //!
-//! Only a step that meets files or settings of the operator gets `try`. We must take all others.
+//! A step is marked with `try`, which allows Aryavarth to reject it, only if it involves files or
+//! settings changed by the operator. All other steps must succeed.
 
 use fastrand::Rng;
 
@@ -8,7 +10,8 @@ use super::script::Procedure;
 use crate::generator::Generator;
 use crate::settings::Configuration;
 
-/// Lines of a `redis.conf`. No save point is reached during a run.
+/// Alternative persistence configurations, as lines of `redis.conf`. None of their save points is
+/// reached during a run.
 const PERSISTENCE: [&[&str]; 7] = [
     &["dbfilename dump.rdb"],
     &["save 3600 1"],
@@ -18,13 +21,15 @@ const PERSISTENCE: [&[&str]; 7] = [
     &["save \"\""],
     KEEPS_NOTHING,
 ];
-/// Without `swapdb`, a replica of Redis would leave each snapshot of its primary in its RDB file.
+/// A configuration that persists nothing. Without `swapdb`, a Redis replica would store each
+/// snapshot from its primary in its RDB file.
 const KEEPS_NOTHING: &[&str] = &["save \"\"", "appendonly no", "repl-diskless-load swapdb"];
 const CHANGES: [&str; 4] = ["appendonly yes", "appendonly no", "save \"\"", "save \"3600 1\""];
-/// In the order in which a Sentinel prefers them.
+/// The server names, in the order in which Sentinel prefers to promote them.
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 
-/// `length` is the number of episodes, such as a restart with all that happens meanwhile.
+/// Generates a procedure of `length` episodes. An example of an episode is a restart together with
+/// the steps around it.
 pub fn draw(seed: u64, length: usize) -> Procedure {
     let mut author = Author { random: Rng::with_seed(seed), text: String::new(), backups: vec![] };
     let model = author.pick(&["redis-8.8", "redis-8.8", "valkey-9.1", "redis-7.0"]);
@@ -46,7 +51,7 @@ enum Failover {
 struct Author {
     random: Rng,
     text: String,
-    /// The path of each backup, and the path to which it is put back.
+    /// The path of each backup and the path to which it is restored.
     backups: Vec<(String, &'static str)>,
 }
 
@@ -64,7 +69,7 @@ impl Author {
     }
 
     fn write(&mut self, server: &str) {
-        // Each release has the commands of the oldest one, so any of them can be the model.
+        // Use only commands from the oldest Redis version, so that any version can be the model.
         let mut oldest = Configuration::default();
         oldest.set("model=redis-7.0").expect("a choice of the table");
         let lines = Generator::new(&mut self.random, &oldest).few_commands();
@@ -83,7 +88,8 @@ impl Author {
         self.add_lines(lines);
     }
 
-    /// We may refuse to write append-only files for a server that keeps nothing.
+    /// Adds a step that sends `command`. Aryavarth is allowed to reject `BGREWRITEAOF` on a server
+    /// configured to persist nothing.
     fn call(&mut self, server: &str, command: &str) {
         let may_refuse = command == "BGREWRITEAOF" && self.text.contains(KEEPS_NOTHING[2]);
         self.add(&format!("{}call {server} {command}", if may_refuse { "try " } else { "" }));
@@ -117,7 +123,8 @@ impl Author {
         }
     }
 
-    /// Returns whether the next start may be refused.
+    /// Adds a random action on the running server. Returns whether the server may refuse its next
+    /// startup as a result.
     fn while_running(&mut self) -> bool {
         match self.random.u8(..12) {
             0..=2 => self.write("a"),
@@ -154,7 +161,8 @@ impl Author {
         false
     }
 
-    /// Returns whether the next start may be refused.
+    /// Adds a random action on the stopped server's files. Returns whether the server may refuse
+    /// its next startup as a result.
     fn while_stopped(&mut self) -> bool {
         match self.random.u8(..8) {
             0 => self.back_up("copy a ?", "a"),
@@ -215,7 +223,8 @@ impl Author {
         }
     }
 
-    /// All servers run before and after it. Returns the primary.
+    /// Adds one episode for a replication group and returns the resulting primary. All servers are
+    /// running before and after the episode.
     fn episode_of_group(&mut self, primary: &'static str, failover: Failover) -> &'static str {
         let replicas: Vec<&str> = SERVERS.into_iter().filter(|it| *it != primary).collect();
         let replica = self.pick(&replicas);

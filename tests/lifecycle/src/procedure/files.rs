@@ -1,4 +1,5 @@
-//! What an operator does to files, and how the test sees that they have changed.
+//! The file operations that a simulated operator performs, and helpers for detecting changes to
+//! files.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,22 +10,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// It has the id of the last process that has opened the store, and no data.
+/// The store's lock file. Its contents are ignored, because it only holds the ID of the last
+/// process that opened the store.
 const LOCK: &str = "segments/lock";
 
-/// Changes if a file is written or replaced.
+/// A file's inode, length and modification time, which together change whenever it is written or
+/// replaced.
 #[derive(PartialEq)]
 pub struct Stamp(u64, u64, SystemTime);
 
 impl Stamp {
-    /// `None` if the file is missing.
+    /// Reads the stamp of the file at `path`, or returns `None` if the file is missing.
     pub fn of(path: &Path) -> Option<Stamp> {
         let file = fs::metadata(path).ok()?;
         Some(Stamp(file.ino(), file.len(), file.modified().ok()?))
     }
 }
 
-/// The names below a directory, each with a hash of its content.
+/// A snapshot of a directory tree that maps each path to a hash of its contents.
 #[derive(Default)]
 pub struct Tree(BTreeMap<PathBuf, u64>);
 
@@ -33,7 +36,8 @@ impl Tree {
         Tree::read_where(dir, |_| true)
     }
 
-    /// Only RDB files and append-only files, as a running server may change its store at any time.
+    /// Takes a snapshot of only the RDB and append-only files, because a running server may change
+    /// its store at any time.
     pub fn read_files_of_redis(dir: &Path) -> io::Result<Tree> {
         Tree::read_where(dir, |name| name.ends_with(".rdb") || name.starts_with("appendonly"))
     }
@@ -61,14 +65,15 @@ impl Tree {
         self.0.keys().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()))
     }
 
-    /// The files that were changed, removed or added.
+    /// Returns the paths that were changed, removed or added between this snapshot and `later`.
     pub fn differences<'t>(&'t self, later: &'t Tree) -> Vec<&'t PathBuf> {
         let changed = self.0.keys().filter(|path| self.0.get(*path) != later.0.get(*path));
         changed.chain(later.0.keys().filter(|path| !self.0.contains_key(*path))).collect()
     }
 }
 
-/// As `cp`, it overwrites a file in place. A directory is replaced.
+/// Copies a file or directory. An existing file is overwritten in place, as with `cp`, whereas an
+/// existing directory is replaced.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         create_parent(to)?;
@@ -82,7 +87,8 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Whether both exist, and [`copy`] would change no data. A manifest has none.
+/// Returns whether both paths exist and [`copy`] would change no data. Manifests are ignored,
+/// because they contain no data.
 pub fn are_equal(one: &Path, other: &Path) -> bool {
     let content = |path: &Path| -> Option<Vec<(Option<OsString>, u64)>> {
         let named = |(file, hash): (PathBuf, u64)| (file.file_name().map(Into::into), hash);
@@ -107,7 +113,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// As `rm -rf`.
+/// Removes a file or directory if it exists, like `rm -rf`.
 pub fn remove(path: &Path) -> io::Result<()> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

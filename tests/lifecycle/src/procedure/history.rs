@@ -1,7 +1,8 @@
-//! The numbers of the writes that a server has, in their order.
+//! Tracks which numbered writes a server has applied, and in which order.
 //!
-//! Each write ends by storing them in a key. So they travel with the data through files and
-//! replicas, and show which state of which server is served.
+//! Each write finishes by storing the list of write numbers in a key. The list therefore travels
+//! with the data through files and replicas, and identifies exactly which state a server is
+//! serving.
 
 use std::fmt;
 
@@ -13,11 +14,11 @@ use crate::failure::{Failure, Result};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History(pub Vec<usize>);
 
-/// The answer of a server to a read.
+/// The result of reading the write history from a server.
 #[derive(Debug, PartialEq)]
 pub enum Served {
     Data(History),
-    /// The code of the error, such as `MASTERDOWN`.
+    /// The read failed with this error code, such as `MASTERDOWN`.
     Error(String),
 }
 
@@ -37,7 +38,8 @@ impl Served {
 }
 
 impl History {
-    /// The last commands of the write `number`. The counter and the list show one that is applied twice.
+    /// Returns the commands that complete write `number` and add it to the history. The counter and
+    /// the list reveal a write that is applied twice.
     pub fn commands_to_add(&self, number: usize) -> [String; 6] {
         let numbers: Vec<String> = self.0.iter().chain([&number]).map(usize::to_string).collect();
         [
@@ -50,7 +52,8 @@ impl History {
         ]
     }
 
-    /// The writes after those of `earlier`. `None` unless `earlier` is an earlier state of this history.
+    /// Returns the writes made after `earlier`, or `None` if `earlier` is not a prefix of this
+    /// history.
     pub fn since(&self, earlier: &History) -> Option<&[usize]> {
         self.0.strip_prefix(&earlier.0[..])
     }

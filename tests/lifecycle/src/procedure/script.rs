@@ -1,4 +1,5 @@
-//! A procedure as text that can be read, edited and replayed. `docs/tests.md` lists its steps.
+//! The text format of a procedure, which can be read, edited and replayed. `docs/tests.md` lists
+//! the available steps.
 //!
 //! ```text
 //! settings model=valkey-9.1               the real server, if it is not Redis 8.8
@@ -19,7 +20,7 @@ use crate::settings::Configuration;
 
 #[derive(Clone, Default)]
 pub struct Procedure {
-    /// Only its model matters.
+    /// The settings of the run, of which procedures use only `model`.
     pub configuration: Configuration,
     pub steps: Vec<Step>,
 }
@@ -37,7 +38,7 @@ pub enum Action {
     Start(String, Program, Vec<String>),
     /// A numbered write to a running server.
     Write(String),
-    /// Something else that needs a running server.
+    /// Any other action on the named running server.
     Control(String, Control),
     Files(FileChange),
 }
@@ -46,22 +47,22 @@ pub enum Action {
 pub enum Program {
     /// Redis on one side, and our server on the other.
     Tested,
-    /// Redis on both sides, as before a move.
+    /// Redis on both sides, to represent the state before a migration.
     Redis,
-    /// A Sentinel of Redis on both sides.
+    /// Redis Sentinel on both sides.
     Sentinel,
 }
 
 #[derive(Clone)]
 pub enum Control {
-    /// Commands on one connection, separated by `;`.
+    /// Sends commands, separated by `;`, on a single connection.
     Call(Vec<String>),
     Info(Vec<String>),
-    /// `redis-cli --rdb`
+    /// Downloads a snapshot to this path with `redis-cli --rdb`.
     Fetch(PathBuf),
-    /// `SIGTERM`, or `SHUTDOWN` with these options.
+    /// Stops the server by sending `SHUTDOWN` with these options, or `SIGTERM` if there are none.
     Stop(Vec<String>),
-    /// `SIGTERM`; a later `stop` waits for the end.
+    /// Sends `SIGTERM` without waiting. A later `stop` step waits for the server to exit.
     BeginStop,
     Kill,
     Pause,
@@ -69,15 +70,15 @@ pub enum Control {
     Failover,
 }
 
-/// Paths are relative to the directory of a side.
+/// A file operation by the operator. Paths are relative to each side's root directory.
 #[derive(Clone)]
 pub enum FileChange {
     Copy(PathBuf, PathBuf),
     Move(PathBuf, PathBuf),
     Remove(PathBuf),
-    /// Removes so many bytes from the end.
+    /// Removes the given number of bytes from the end of a file.
     Cut(PathBuf, u64),
-    /// `redis-check-rdb`, or `redis-check-aof` for a manifest.
+    /// Checks an RDB file with `redis-check-rdb`, or a manifest with `redis-check-aof`.
     Verify(PathBuf),
 }
 
@@ -131,7 +132,7 @@ fn parse_action(words: &[String]) -> Option<Action> {
     })
 }
 
-/// `None` for a path that leaves the directory of the side.
+/// Parses a relative path, returning `None` if it could escape the side's root directory.
 fn path(word: &str) -> Option<PathBuf> {
     word.split('/').all(|part| !["", ".", ".."].contains(&part)).then(|| word.into())
 }

@@ -1,14 +1,16 @@
-//! A real Sentinel that fails over when the script says so.
+//! Drives a real Redis Sentinel that fails over only when the script requests it.
 //!
-//! It never suspects a server by itself, because a slow machine would then cause failovers. It still
-//! discovers the replicas, chooses one, promotes it, and reconfigures the others.
+//! Automatic failure detection is effectively disabled, because a slow machine would otherwise
+//! cause spurious failovers. The Sentinel still discovers the replicas, chooses one, promotes it,
+//! and reconfigures the others.
 
 use crate::client::{Client, call, info, info_sections, text};
 use crate::failure::{Result, eventually, linger};
 
 const SHORT_PERIODS: &str = "SENTINEL DEBUG info-period 100 ping-period 100";
-/// A Sentinel ignores a replica whose last reply is older than a few periods. It also repeats an
-/// overdue request ten times a second, so lasting short periods would overload a slow server.
+/// Sets the long polling periods that are normally in effect. With short periods, Sentinel would
+/// ignore a replica whose last reply is a few periods old, and would overload a slow server by
+/// repeating overdue requests ten times a second.
 const LONG_PERIODS: &str = "SENTINEL DEBUG info-period 60000 ping-period 60000 publish-period 200";
 
 pub fn settings(primary: &str) -> Vec<String> {
@@ -24,7 +26,7 @@ pub fn prepare(sentinel: u16) -> Result {
     call(sentinel, LONG_PERIODS).map(drop)
 }
 
-/// Waits for `condition`, and makes the Sentinel ask its servers between two attempts.
+/// Waits until `condition` holds, making the Sentinel poll its servers between attempts.
 fn refresh_until(sentinel: u16, goal: &str, condition: impl Fn() -> Result<bool>) -> Result {
     eventually(goal, || {
         if condition()? {
@@ -37,19 +39,20 @@ fn refresh_until(sentinel: u16, goal: &str, condition: impl Fn() -> Result<bool>
     })
 }
 
-/// Waits until the Sentinel has made the server at `port` its primary or a replica.
+/// Waits until the Sentinel knows the server at `port` as its primary or as a replica.
 pub fn await_server(sentinel: u16, port: u16) -> Result {
     refresh_until(sentinel, "the Sentinel to know a server", || {
         Ok(primary(sentinel)? == port || knows_replica(sentinel, port)?)
     })
 }
 
-/// The port of the primary that the Sentinel names.
+/// Returns the port of the primary according to the Sentinel.
 fn primary(sentinel: u16) -> Result<u16> {
     Ok(text(call(sentinel, "SENTINEL MASTER main")?.field("port")).parse().unwrap_or(0))
 }
 
-/// Whether the server at `port` follows the primary, and the Sentinel has its present state.
+/// Returns whether the server at `port` replicates from the primary and the Sentinel's view of it
+/// is up to date.
 fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
     let primary = primary(sentinel)?;
     let replicas = call(sentinel, "SENTINEL REPLICAS main")?;
@@ -60,7 +63,8 @@ fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
     let server = info_sections(port, "server replication")?;
     let primary = primary.to_string();
     let is_current = |seen, field| server.get(field) == Some(&text(view.field(seen))[..]);
-    // The messages of the Sentinel keep moving the offset of a linked replica.
+    // Do not compare the offset of a connected replica, because the Sentinel's own messages keep
+    // advancing it.
     let is_linked = server.get("master_link_status") == Some("up");
     Ok(server.get("master_port") == Some(&primary[..])
         && text(view.field("flags")) == "slave"
@@ -70,7 +74,8 @@ fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
         && (is_linked || is_current("slave-repl-offset", "slave_repl_offset")))
 }
 
-/// `servers` are the ports of all running servers.
+/// Triggers a Sentinel failover and waits for it to complete. `servers` lists the ports of all
+/// running servers.
 pub fn fail_over(sentinel: u16, servers: &[u16]) -> Result {
     let old = primary(sentinel)?;
     let begin = || Ok(Client::connect(sentinel)?.attempt("SENTINEL FAILOVER main")?.is_ok());

@@ -1,4 +1,5 @@
-//! The servers and files of one side. Both sides run this code; they differ only in a program.
+//! The servers and files on one side of the comparison. The Redis side and the Aryavarth side run
+//! the same code and differ only in the server binary.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,13 +18,15 @@ use crate::client::{Client, Words, call, info, info_sections, text, words};
 use crate::failure::{Result, eventually, fault, linger};
 use crate::process::{self, Server};
 
-/// The start of each `redis.conf`. These make Redis quick, and its files independent of timing.
+/// The first lines of every `redis.conf`. They make Redis react quickly and keep the contents of
+/// its files independent of timing.
 const SETTINGS: &str =
     "hz 100\nrepl-diskless-sync-delay 0\nappendfsync always\nshutdown-timeout 50\n";
-/// For so long after a transfer, its client may still write the file. After a kill, a start cannot distinguish
-/// that file from a copy, and keeps the later writes.
+/// How long to wait after fetching a snapshot before copying files. Within this window the fetching
+/// client may still be writing its file, so a server restarted after a kill cannot distinguish that
+/// file from a restored copy and keeps its later writes.
 const FETCH_DELAY: Duration = Duration::from_millis(6100);
-/// Fields of `INFO` that are 0 when the files are complete.
+/// Fields of `INFO` that are all 0 once the server has finished writing its files.
 const PENDING_WORK: [&str; 4] = [
     "rdb_bgsave_in_progress",
     "aof_rewrite_scheduled",
@@ -43,12 +46,13 @@ struct Instance {
     server: Server,
     program: Program,
     state: State,
-    /// The names of the settings that the script has put into its `redis.conf`.
+    /// The names of the settings that the script has written to this server's `redis.conf`.
     in_file: Vec<String>,
 }
 
 impl Instance {
-    /// The names of the settings in its file and in its arguments.
+    /// Returns the names of the settings given in the server's configuration file or on its command
+    /// line.
     fn given_settings(&self) -> impl Iterator<Item = &str> {
         let options = self.server.arguments.iter().filter_map(|it| it.strip_prefix("--"));
         options.chain(self.in_file.iter().map(String::as_str))
@@ -63,7 +67,7 @@ impl Instance {
 pub struct Side {
     root: PathBuf,
     tested: PathBuf,
-    /// The real `redis-server`. Its tools are beside it.
+    /// The path of the real `redis-server`. Tools such as `redis-cli` are in the same directory.
     redis: PathBuf,
     instances: BTreeMap<String, Instance>,
     last_fetch: Option<Instant>,
@@ -88,13 +92,14 @@ impl Side {
         self.instances.get(name).map_or(State::Stopped, |it| it.state)
     }
 
-    /// The running servers, without Sentinels.
+    /// Returns the running servers, excluding Sentinels.
     fn running(&self) -> impl Iterator<Item = (&String, &Instance)> {
         let serves = |it: &Instance| it.state == State::Running && it.program != Program::Sentinel;
         self.instances.iter().filter(move |(_, instance)| serves(instance))
     }
 
-    /// The servers that a client can read, and whose data does not depend on timing.
+    /// Returns the running servers whose data does not depend on timing, which excludes replicas of
+    /// a primary that is shutting down.
     pub fn comparable(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, _) in self.running() {
@@ -105,7 +110,7 @@ impl Side {
         Ok(names)
     }
 
-    /// The name of the server that `name` follows.
+    /// Returns the name of the server that `name` replicates from, if any.
     pub fn primary_of(&self, name: &str) -> Result<Option<String>> {
         let port = replication(self.server(name).port, "master_port")?;
         let mut all = self.instances.iter();
@@ -129,7 +134,7 @@ impl Side {
         })
     }
 
-    /// Why an operator cannot take the step.
+    /// Returns the reason why `action` is impossible in the current state, if it is.
     pub fn obstacle(&self, action: &Action) -> Option<String> {
         match action {
             Action::Start(name, ..) => {
@@ -153,7 +158,8 @@ impl Side {
         }
     }
 
-    /// Takes any step but a write, which goes to both sides at once.
+    /// Executes a step on this side. Writes are skipped, because the caller sends them to both
+    /// sides together.
     pub fn take(&mut self, step: &Step) -> Result<Outcome> {
         if let Some(message) = self.obstacle(&step.action) {
             let (code, subjects, files) = Default::default();
@@ -170,7 +176,8 @@ impl Side {
         }
     }
 
-    /// Replaces `@NAME` by the port of a server, and `./` by the directory of this side.
+    /// Replaces `@NAME` with that server's port, and a leading `./` with this side's root
+    /// directory.
     fn expand(&self, word: &str) -> String {
         if let Some(path) = word.strip_prefix("./") {
             return self.root.join(path).display().to_string();
@@ -179,7 +186,7 @@ impl Side {
         instance.map_or(word.to_owned(), |it| it.server.port.to_string())
     }
 
-    /// Gives the server of a `start` its program, its arguments and its file of settings.
+    /// Sets up the binary, arguments and configuration file for the server of a `start` step.
     pub fn prepare(&mut self, step: &Step) -> Result {
         let Action::Start(name, program, arguments) = &step.action else { return Ok(()) };
         let (arguments, base, lines) = match program {
@@ -273,7 +280,7 @@ impl Side {
         &mut instance.server
     }
 
-    /// The first error ends the step.
+    /// Sends the commands of a `call` step, stopping at the first error reply.
     fn call(&self, name: &str, words: &[String]) -> Result<Outcome> {
         let instance = &self.instances[name];
         let before = Tree::read_files_of_redis(instance.dir())?;
@@ -309,7 +316,8 @@ impl Side {
             FileChange::Verify(path) => {
                 let is_rdb = path.extension().is_some_and(|it| it == "rdb");
                 let tool = if is_rdb { "redis-check-rdb" } else { "redis-check-aof" };
-                // Valkey 9.1 takes its own base for a file of commands, and rejects it.
+                // Skip the check for Valkey 9.1, whose checker mistakes its own base file for a
+                // command log and rejects it.
                 if is_rdb || !has_base_of_valkey(&self.path(path))? {
                     self.tool(tool, &[], &self.path(path))?;
                 }
@@ -323,7 +331,7 @@ impl Side {
         process::run(&self.redis.with_file_name(name), &[options, &[&file]].concat()).map(drop)
     }
 
-    /// What a real Redis serves if it starts on `file`.
+    /// Starts a real Redis on the RDB file `file` and returns the state that it serves.
     pub fn load(&self, file: &Path) -> Result<Served> {
         let dir = self.root.join("reader");
         let mut reader = Server::new(self.redis.clone(), &dir, "")?;
@@ -332,7 +340,8 @@ impl Side {
         Served::read(reader.port)
     }
 
-    /// Waits until nothing changes by itself, as a careful operator does before the next step.
+    /// Waits until replication and background saves are idle, as a careful operator would before
+    /// the next step.
     pub fn await_quiet(&self) -> Result {
         let sentinels = self.instances.values().filter(|it| it.program == Program::Sentinel);
         for watcher in sentinels.filter(|it| it.state == State::Running).map(|it| it.server.port) {
@@ -341,7 +350,7 @@ impl Side {
                     .map_err(|it| it.during(name))?;
             }
         }
-        // The second round is for the replica of a replica.
+        // Go through the servers twice, so that a replica of a replica also catches up.
         for (name, _) in self.running().chain(self.running()) {
             eventually(&format!("{name} to catch up"), || self.has_caught_up(name))?;
         }
@@ -357,7 +366,8 @@ impl Side {
         Ok(())
     }
 
-    /// Whether a server lists no running server as its replica that has stopped to follow it.
+    /// Returns whether the server's replica list is free of running servers that no longer
+    /// replicate from it.
     fn knows_replicas(&self, name: &str) -> Result<bool> {
         let replicas = info_sections(self.server(name).port, "replication")?;
         for (other, instance) in self.running() {
@@ -389,7 +399,7 @@ impl Side {
     }
 }
 
-/// A field of `INFO replication`; empty if it is missing.
+/// Returns the value of a field in `INFO replication`, or an empty string if the field is missing.
 fn replication(port: u16, field: &str) -> Result<String> {
     Ok(info_sections(port, "replication")?.get(field).unwrap_or_default().to_owned())
 }

@@ -1,7 +1,8 @@
-//! Takes each step on both sides, and brings what they then serve to the verdict.
+//! Executes each step of a procedure on both sides and checks the data that they serve afterwards.
 //!
-//! The sides stay in step. Redis skips what we have rightly refused, and gets the writes that we
-//! have rightly kept. So no accepted difference can excuse a later one.
+//! The two sides are kept in sync: Redis skips the steps that Aryavarth legitimately rejected, and
+//! receives the writes that Aryavarth legitimately retained. An accepted difference therefore
+//! cannot mask a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,11 +24,12 @@ pub struct Trial {
     redis: Side,
     ours: Side,
     ledger: Ledger,
-    /// By server, from its start until both sides serve the same.
+    /// The differences permitted for each server, from its startup until both sides serve the same
+    /// data.
     allowances: BTreeMap<String, Allowance>,
-    /// The commands of each write, as Redis has got them. The first has the number 1.
+    /// The commands of each numbered write as they were sent to Redis. Numbering starts at 1.
     writes: Vec<Vec<Words>>,
-    /// The servers whose last start we have refused.
+    /// The servers whose most recent startup Aryavarth refused.
     blocked: BTreeSet<String>,
     refused: Vec<String>,
     kept_more: usize,
@@ -51,7 +53,7 @@ impl Trial {
         })
     }
 
-    /// Returns the differences that were no fault.
+    /// Compares the data one last time and returns a summary of the accepted differences.
     pub fn finish(self) -> Result<String> {
         self.compare_data()?;
         Ok(format!("starts that kept more: {}; refused: {:?}", self.kept_more, self.refused))
@@ -62,7 +64,7 @@ impl Trial {
             Some(obstacle) if self.refused.is_empty() => {
                 return fault(format!("the script is impossible with Redis: {obstacle}"));
             }
-            // It depends on a step that was refused.
+            // Skip this step, because it depends on an earlier one that was rejected.
             Some(_) => return Ok(()),
             None => {}
         }
@@ -72,7 +74,7 @@ impl Trial {
         }
         self.check()?;
         match step.action {
-            // The next step or the end compares the data.
+            // Leave the full data comparison to a later step or to the end of the procedure.
             Action::Write(_) | Action::Files(_) => Ok(()),
             _ => self.compare_data(),
         }
@@ -99,7 +101,8 @@ impl Trial {
         {
             self.blocked.extend(started.cloned());
             self.refused.push(step.text.clone());
-            // The file of settings is no part of the refusal.
+            // The step's change to the configuration file stands despite the rejection, so apply it
+            // to the Redis side too.
             self.redis.prepare(step)?;
             return refusal.check();
         }
@@ -123,7 +126,8 @@ impl Trial {
         }
     }
 
-    /// Whether the action is a copy or a removal, but leaves all content on our side as it is.
+    /// Returns whether `action` is a copy or removal that leaves all file contents on the Aryavarth
+    /// side unchanged.
     fn changes_no_file_of_ours(&self, action: &Action) -> bool {
         match action {
             Action::Files(FileChange::Copy(from, to)) => {
@@ -134,7 +138,7 @@ impl Trial {
         }
     }
 
-    /// Enters a step that both sides have taken into the ledger.
+    /// Records the effect on files of a step that both sides have executed.
     fn note(&mut self, action: &Action) -> Result {
         let redis = &self.redis;
         let ledger = &mut self.ledger;
@@ -188,13 +192,15 @@ impl Trial {
                 self.compare(name).map_err(|it| it.during(name))?;
             }
         }
-        // A replica without a primary may stay ahead, until it follows one or is promoted.
+        // A replica that has lost its primary may keep extra writes until it resynchronizes or is
+        // promoted.
         replicas
             .iter()
             .try_for_each(|name| self.compare(name).map(drop).map_err(|it| it.during(name)))
     }
 
-    /// Returns the writes that only our server has.
+    /// Compares the write histories of a server on both sides, and returns the writes that only
+    /// Aryavarth has.
     fn compare(&mut self, name: &str) -> Result<Vec<usize>> {
         let model = self.redis.server(name);
         let server = self.ours.server(name);
@@ -214,7 +220,7 @@ impl Trial {
         Ok(kept.to_vec())
     }
 
-    /// Servers with the same history must have the same keys, deadlines and functions.
+    /// Checks that servers with the same write history have the same keys, deadlines and functions.
     fn compare_data(&self) -> Result {
         let others = self.begun.elapsed() + CLOCK_LEAD;
         for name in self.redis.comparable()? {

@@ -1,23 +1,26 @@
-//! Says which differences from Redis are no fault. No other file excuses one.
+//! Defines which differences from Redis are acceptable. No other module may excuse a difference.
 //!
-//! **We may keep more**, but only at a start, and only if Redis serves an earlier state of what we
-//! serve. That must be exactly one of these:
+//! **Aryavarth may retain more writes than Redis**, but only at startup, and only if Redis serves
+//! an earlier state of the same data. The state that Aryavarth serves must be exactly one of these:
 //!
-//! | we serve | unless |
+//! | Aryavarth may serve | unless |
 //! |---|---|
-//! | what was served last with this `dir` and `dbfilename` | the operator has put, changed or removed a file that Redis reads at this start; or that server was asked to keep nothing |
-//! | the data of the RDB file | Redis serves any write; it ignores that file with `appendonly yes` |
+//! | the state last served with this `dir` and `dbfilename` | the operator has added, changed or removed a file that Redis reads at this startup, or that server was configured to persist nothing |
+//! | the contents of an RDB file that Redis ignores because of `appendonly yes` | Redis serves any write |
 //!
-//! So an ignored backup is a fault, although it "keeps more", and so is the data of another instance.
-//! A removal does not count while the server runs, nor at the first start in a copy of its
-//! directory: that looks like a copy of only the store. Nor does it if only Redis had the file.
+//! Ignoring a restored backup is therefore a failure even though it retains more writes, and so is
+//! serving the data of another instance. Removing a file does not count as a change while the
+//! server is running, or if only Redis had the file. Nor does it count at the first startup in a
+//! copy of the directory, which looks the same as if only the store had been copied.
 //!
-//! Two more changes leave no evidence, so the later acknowledged writes may stay. A copy onto an equal
-//! file counts only at the next start, and not in a copy of the directory. The file that was fetched last
-//! from a server that still runs, if copied onto its RDB file, may look as if it was fetched there.
+//! Two other changes leave no evidence, so later acknowledged writes may be retained. Copying onto
+//! an identical file counts only at the next startup, and not in a copy of the directory. And if
+//! the snapshot most recently fetched from a still running server is copied onto its RDB file, it
+//! may look as if it had been fetched directly to that path.
 //!
-//! **We may refuse** a step that the script marks with `try`. A refused command has an error as its
-//! reply. A refused start ends with an error, and names a file or a setting. No file may change.
+//! **Aryavarth may reject** a step that the script marks with `try`. A rejected command must return
+//! an error reply, and a refused startup must exit with an error that names a file or a setting. In
+//! both cases, no file may change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,23 +31,23 @@ use crate::failure::{Result, fault};
 
 /// The result of a step on one side.
 pub enum Outcome {
-    /// With the replies, if there are any.
+    /// The step succeeded. Contains the text of its replies, if any.
     Done(String),
     Refused(Refusal),
 }
 
 pub struct Refusal {
-    /// The code of an error reply; empty for other steps.
+    /// The code of the error reply, or an empty string if the step was not a command.
     pub code: String,
     pub message: String,
-    /// The message must have one of these words, if there are any.
+    /// File and setting names, one of which the message must mention unless the list is empty.
     pub subjects: Vec<String>,
-    /// The files before and after the step.
+    /// Snapshots of the files before and after the step.
     pub files: [Tree; 2],
 }
 
 impl Refusal {
-    /// Fails unless it is clear, and has touched nothing.
+    /// Checks that the rejection names its cause and did not change any file.
     pub fn check(&self) -> Result {
         let Refusal { message, subjects, files: [before, after], .. } = self;
         if !subjects.is_empty() && !subjects.iter().any(|it| message.contains(it)) {
@@ -57,7 +60,8 @@ impl Refusal {
     }
 }
 
-/// Fails unless both sides have done the step with the same replies, or both have refused it.
+/// Checks that both sides either completed the step with the same replies or rejected it with the
+/// same error code.
 pub fn compare_outcomes(redis: &Outcome, ours: &Outcome) -> Result {
     match (redis, ours) {
         (Outcome::Done(wanted), Outcome::Done(found)) if wanted == found => Ok(()),
@@ -77,9 +81,10 @@ pub fn compare_outcomes(redis: &Outcome, ours: &Outcome) -> Result {
 pub struct Place {
     pub dir: PathBuf,
     pub dbfilename: String,
-    /// The append-only files in both forms. Empty with `appendonly no`.
+    /// The paths of the append-only directory and the single append-only file. Empty with
+    /// `appendonly no`.
     pub append_only: Vec<PathBuf>,
-    /// Whether it has `save ""` and `appendonly no`, and both were given.
+    /// Whether persistence was explicitly disabled with both `save ""` and `appendonly no`.
     pub keeps_nothing: bool,
 }
 
@@ -88,7 +93,7 @@ impl Place {
         self.dir.join(&self.dbfilename)
     }
 
-    /// Whether a start reads `path`.
+    /// Returns whether Redis reads `path` at startup.
     fn reads(&self, path: &Path) -> bool {
         match self.append_only.is_empty() {
             true => path == self.rdb_file(),
@@ -97,7 +102,7 @@ impl Place {
     }
 }
 
-/// What a server may serve after a start, instead of what Redis serves.
+/// The states that Aryavarth may serve after startup instead of the one that Redis serves.
 #[derive(Default)]
 pub struct Allowance {
     served_last: Option<History>,
@@ -105,7 +110,8 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// The writes that we rightly have beyond those of Redis. `load` asks a Redis what an RDB file has.
+    /// Returns the writes that Aryavarth legitimately has beyond those of Redis, or fails if the
+    /// difference is not allowed. `load` uses a Redis to read the history in an RDB file.
     pub fn judge<'h>(
         &self,
         redis: &History,
@@ -132,35 +138,37 @@ impl Allowance {
     }
 }
 
-/// What was served from each place, and what the operator has done to the files. All paths are
-/// those of the side of Redis.
+/// Tracks the state last served from each data location and the operator's changes to files. All
+/// paths refer to the Redis side.
 #[derive(Default)]
 pub struct Ledger {
-    /// By `dir` and `dbfilename`.
+    /// The history last served for each combination of `dir` and `dbfilename`.
     served: BTreeMap<(PathBuf, String), History>,
-    /// The files that no start has read since the operator touched them; `None` after a removal.
+    /// Files that the operator has touched and that no server has since read at startup. The value
+    /// is `None` for a removed file.
     touched: BTreeMap<PathBuf, Option<Stamp>>,
     /// The copied directories in which no server has run yet.
     copies: BTreeSet<PathBuf>,
-    /// The touched files whose content has not changed on our side.
+    /// The touched files whose contents stayed the same on the Aryavarth side.
     unchanged: BTreeSet<PathBuf>,
-    /// The file that was fetched last, and the RDB file of its server, until a server stops.
+    /// The most recently fetched snapshot file and the RDB file of its source server. Cleared when
+    /// any server stops.
     fetched: Option<(PathBuf, PathBuf)>,
 }
 
 impl Ledger {
     pub fn note_served(&mut self, place: &Place, history: &History) {
         let key = (place.dir.clone(), place.dbfilename.clone());
-        // A store that exists is never removed or hidden, whatever the options are.
+        // An existing store is never removed or hidden, even if persistence is later disabled.
         if !place.keeps_nothing || self.served.contains_key(&key) {
             self.served.insert(key, history.clone());
         }
         self.copies.remove(&place.dir);
-        // A running server does not lose its data with a file.
+        // Forget removals, because a running server does not lose its data when a file is deleted.
         self.touched.retain(|path, stamp| stamp.is_some() || !path.starts_with(&place.dir));
     }
 
-    /// The operator has put, changed or removed `path`.
+    /// Records that the operator has added, changed or removed `path`.
     pub fn note_touched(&mut self, path: &Path) {
         self.served.retain(|(dir, _), _| !dir.starts_with(path));
         self.touched.retain(|other, _| !other.starts_with(path));
@@ -169,7 +177,8 @@ impl Ledger {
         self.touched.insert(path.to_owned(), Stamp::of(path));
     }
 
-    /// As [`note_copy`](Ledger::note_copy), onto an equal file.
+    /// Records a copy like [`note_copy`](Ledger::note_copy), for a destination that already had
+    /// identical contents.
     pub fn note_equal_copy(&mut self, from: &Path, to: &Path) {
         let was_changed =
             self.touched.keys().any(|path| path.starts_with(to) && !self.unchanged.contains(path));
@@ -179,7 +188,8 @@ impl Ledger {
         }
     }
 
-    /// The copy of a whole directory has the past of its original.
+    /// Records that the operator copied `from` to `to`. A copy of a whole directory inherits the
+    /// history of the original.
     pub fn note_copy(&mut self, from: &Path, to: &Path) {
         if self.fetched == Some((from.to_owned(), to.to_owned())) {
             return;
@@ -202,7 +212,8 @@ impl Ledger {
         }
     }
 
-    /// The server at `source` has sent its data to `path`. Into its own RDB file, that is a save.
+    /// Records that a snapshot of the server at `source` was fetched to `path`. Fetching into the
+    /// server's own RDB file counts as a save.
     pub fn note_fetched(&mut self, source: &Place, path: &Path) {
         if path != source.rdb_file() {
             self.note_touched(path);
@@ -214,12 +225,13 @@ impl Ledger {
         self.fetched = None;
     }
 
-    /// Forgets the touched files that Redis has written since.
+    /// Forgets the touched files that Redis has since overwritten.
     pub fn forget_overwritten(&mut self) {
         self.touched.retain(|path, stamp| Stamp::of(path) == *stamp);
     }
 
-    /// A server has started at `place`.
+    /// Records that a server has started at `place`, and returns the differences from Redis that it
+    /// is allowed.
     pub fn allowance(&mut self, place: &Place) -> Allowance {
         let is_copy = self.copies.contains(&place.dir);
         let mut read = self.touched.iter().filter(|(path, _)| place.reads(path));
@@ -247,14 +259,15 @@ mod tests {
         Place { dir, dbfilename, append_only: Vec::new(), keeps_nothing: false }
     }
 
-    /// A ledger in which `place` has served the writes 1, 2 and 3.
+    /// Creates a tracker in which `place` has served the writes 1, 2 and 3.
     fn ledger(place: &Place) -> Ledger {
         let mut ledger = Ledger::default();
         ledger.note_served(place, &History(vec![1, 2, 3]));
         ledger
     }
 
-    /// Each RDB file has the write 7.
+    /// Returns whether serving `ours` instead of `redis` is allowed, assuming that any RDB file
+    /// contains only write 7.
     fn allows(ledger: &mut Ledger, place: &Place, redis: &[usize], ours: &[usize]) -> bool {
         ledger.forget_overwritten();
         let redis = History(redis.to_vec());

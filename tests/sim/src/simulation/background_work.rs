@@ -1,47 +1,51 @@
-//! Work that nodes do in the background: compaction and checkpoints when their logs have grown, and the
-//! eviction of keys when they have too much data. In some runs it happens all the time, so that segments
-//! and keys disappear early. Where memory is short, the operating system also evicts its page cache.
+//! Triggers background work on simulated nodes.
+//!
+//! Nodes normally compact and write checkpoints only when their logs have grown, and evict keys
+//! only when they hold too much data. Some runs trigger this work constantly, so that segments and
+//! keys disappear early. In low-memory runs, the operating system's page cache is evicted too.
 
 use aryavarth::disk::sim::Random;
 
 use super::cluster::{Cluster, FIRST_COLD_SEED};
 
-/// One of so many seeds has such a world.
+/// One in this many seeds triggers background work constantly.
 const WORLDS: u64 = 4;
-/// How likely each is for a machine within a tick, in thousandths.
+/// Probability that a machine runs a compaction in a tick, in thousandths.
 const COMPACTION: u64 = 150;
 const CHECKPOINT: u64 = 50;
-/// The same for a limit below the present size of the data, and for its end. Only keys that expire are
-/// evicted: a value may then go at any time, but must not return.
+/// Probability per tick, in thousandths, that a machine's data limit is set below its current size.
+/// Only keys with an expiry are evicted, so their values may vanish at any time but must not
+/// reappear.
 const LIMIT: u64 = 20;
 const NO_LIMIT: u64 = 200;
-/// Maximum number of bytes by which such a limit is lower.
+/// Maximum number of bytes by which an injected data limit is below the current data size.
 const EXCESS: u64 = 400;
-/// How likely a machine with little memory loses its page cache within a tick, in thousandths.
+/// Probability that a low-memory machine loses its page cache in a tick, in thousandths.
 const PAGE_EVICTION: u64 = 300;
 
 #[derive(Debug)]
 pub struct BackgroundWork {
-    /// Its own, so that the other worlds are what they are without.
+    /// A separate generator, so that background work does not change a seed's other random
+    /// decisions. `None` if it is disabled for this seed.
     random: Option<Random>,
     /// Decides when page caches are evicted. `None` if the logs fit into memory.
     page_evictions: Option<Random>,
 }
 
 impl BackgroundWork {
-    /// Those of the world of a seed.
+    /// Creates the background work schedule for a seed.
     pub fn new(seed: u64) -> BackgroundWork {
         let random = seed.is_multiple_of(WORLDS).then(|| Random::new(!seed));
         let page_evictions = (seed >= FIRST_COLD_SEED).then(|| Random::new(seed.rotate_left(32)));
         BackgroundWork { random, page_evictions }
     }
 
-    /// Whether keys are evicted.
+    /// Returns whether this run evicts keys.
     pub fn evicts(&self) -> bool {
         self.random.is_some()
     }
 
-    /// Does the work of one tick on random machines.
+    /// Triggers one tick's worth of background work on randomly chosen machines.
     pub fn tick(&mut self, cluster: &Cluster) {
         if let Some(random) = &mut self.page_evictions {
             for machine in cluster.machines.values().filter(|_| random.chance(PAGE_EVICTION)) {
@@ -59,7 +63,7 @@ impl BackgroundWork {
                 process.running.server.limit_data(None);
             }
             process.running.host.enter(|| {
-                // A store that is full, corrupt or fenced does what it can.
+                // Ignore errors, which are expected from a store that is full, corrupt or fenced.
                 let _ = compacts.then(|| process.store.compact());
                 let _ = writes.then(|| process.store.checkpoint());
             });
@@ -67,7 +71,8 @@ impl BackgroundWork {
     }
 }
 
-/// Sets the limit of all machines so many bytes below the size of their data, or ends it.
+/// Sets every machine's data limit to `excess` bytes below its current data size, or removes the
+/// limit if `excess` is `None`.
 pub fn limit_data(cluster: &Cluster, excess: Option<u64>) {
     for process in cluster.machines.values().filter_map(|machine| machine.process()) {
         process.running.server.limit_data(excess);

@@ -1,11 +1,13 @@
-//! Requests and replies of clients in the Redis protocol: one command, several, or a transaction.
+//! Translates the abstract requests of simulated clients into Redis commands, and interprets the
+//! replies. The same request can be sent as one command, as a transaction, or as an optimistic
+//! transaction with `WATCH`:
 //!
 //! ```text
 //!  Add 1   INCRBY k 1  │  MULTI, INCRBY k 1, EXEC  │  WATCH k, GET k ─ later ─▶ MULTI, SET k 8, EXEC
 //! ```
 //!
-//! A *pair* is two keys that are only written together, so that half a batch would be visible: it
-//! has a value if both keys have the same one.
+//! A *pair* consists of two keys that are always written together. Both must have the same value,
+//! which exposes a partially applied batch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,39 +24,39 @@ use super::collections;
 use super::expiry::{self, Deadline, Terms};
 use super::machine::MachineId;
 
-/// Why a client got no answer.
+/// The reason why a client request produced no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It did not happen; the node of this machine leads.
+    /// The request was not executed, and was redirected to the leader on the given machine.
     Elsewhere(MachineId),
-    /// It did not happen.
+    /// The request was not executed and can be retried.
     NotNow,
-    /// It may have happened.
+    /// The request may or may not have taken effect.
     Unknown,
-    /// No server may answer like this.
+    /// The server sent a reply that is never valid, which indicates a bug.
     Wrong(String),
 }
 
-/// A key or a pair, with its own history.
+/// A key or pair of keys that is checked as one register, with its own history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
-    /// Its name, by which its history is kept.
+    /// The name under which this register's history is recorded.
     pub name: Vec<u8>,
-    /// Its key, or its keys if it is a pair.
+    /// The register's key, or both keys if it is a pair.
     keys: Vec<Vec<u8>>,
     content: Content,
 }
 
-/// The type of a subject's values.
+/// The Redis data type in which a register's value is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Content {
     Strings,
-    /// Fields of a large hash.
+    /// The value is stored in the fields of a large hash.
     Hash,
 }
 
 impl Subject {
-    /// A subject of a shard, by its number. Every other one is a pair.
+    /// Returns the register with the given number in `shard`. Odd numbers are pairs of keys.
     pub fn new(shards: ShardCount, shard: ShardId, number: u8) -> Subject {
         let name = format!("{{{}}}{number}", tag_of(shards, shard)).into_bytes();
         let half = |which: &[u8]| [&name, which].concat();
@@ -65,34 +67,34 @@ impl Subject {
         Subject { name, keys, content: Content::Strings }
     }
 
-    /// The large hash of a shard.
+    /// Returns the register that is stored as the large hash of `shard`.
     pub fn hash(shards: ShardCount, shard: ShardId) -> Subject {
         let name = format!("{{{}}}h", tag_of(shards, shard)).into_bytes();
         Subject { keys: vec![name.clone()], name, content: Content::Hash }
     }
 
-    /// A subject of a shard that expires, by its number: one key.
+    /// Returns the expiring single-key register with the given number in `shard`.
     pub fn expiring(shards: ShardCount, shard: ShardId, number: u8) -> Subject {
         let name = format!("{{{}}}x{number}", tag_of(shards, shard)).into_bytes();
         Subject { keys: vec![name.clone()], name, content: Content::Strings }
     }
 }
 
-/// A hash tag of a shard's keys.
+/// Returns a hash tag that maps keys to `shard`.
 pub fn tag_of(shards: ShardCount, shard: ShardId) -> String {
-    // With many ranges, the search is long.
+    // Cache the tags, because finding one is slow when there are many slot ranges.
     static FOUND: Mutex<BTreeMap<(ShardCount, ShardId), String>> = Mutex::new(BTreeMap::new());
     let owns = |tag: &String| shards.range_of(Slot::of(tag.as_bytes())) == shard;
     let find = || (0..).map(|tag| format!("t{tag}")).find(owns).unwrap_or_default();
     FOUND.lock().entry((shards, shard)).or_insert_with(find).clone()
 }
 
-/// The answer to a client.
+/// The interpreted reply to a successful client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The answer.
+    /// The logical result of the request.
     pub answer: Answer,
-    /// The deadline of the value, if the reply had it.
+    /// The expiry time of the value, if the reply included it.
     pub deadline: Option<Deadline>,
 }
 
@@ -102,32 +104,33 @@ impl From<Answer> for Response {
     }
 }
 
-/// How a request is expressed.
+/// The way in which an abstract request is expressed as Redis commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// One command, where one can do it.
+    /// Uses a single command where possible.
     Plain,
-    /// A transaction, where there is one.
+    /// Wraps the commands in a `MULTI` transaction.
     Transaction,
-    /// A look first, some time to think, and a transaction that fails if what was seen has changed.
+    /// Reads under `WATCH`, waits for the given time, and then runs a transaction that fails if the
+    /// value has changed.
     Watched(Duration),
-    /// With a deadline.
+    /// Operates on an expiring key, with the given time to live.
     Until(Terms),
-    /// Of any replica, if what it has is not older than this.
+    /// Reads from any replica whose data is no staler than the given bound.
     Stale(Duration),
 }
 
-/// How much longer a span may be than the slowest clock shows, in thousandths.
+/// Maximum ratio of true elapsed time to the time measured by the slowest clock, in thousandths.
 const SLOWNESS: u128 = 1_050;
 
 impl Style {
-    /// By how many microseconds what is read may be older than the request.
+    /// Returns the maximum staleness of a read in this style, in microseconds.
     pub fn staleness(self) -> u64 {
         let Style::Stale(bound) = self else { return 0 };
         u64::try_from(bound.as_micros() * SLOWNESS / 1_000).unwrap_or(u64::MAX)
     }
 
-    /// Some words.
+    /// Picks a random style: plain, transaction or watched.
     pub fn any(random: &mut Random) -> Style {
         match random.below(3) {
             0 => Style::Plain,
@@ -150,21 +153,21 @@ pub struct Connection {
 #[derive(Clone, Copy, Debug)]
 struct Closed;
 
-/// A command, in words.
+/// A Redis command as a list of arguments.
 pub type Command = Vec<Vec<u8>>;
 
-/// A command of these words.
+/// Builds a command from its arguments.
 pub fn command(words: &[&[u8]]) -> Command {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
 impl Connection {
-    /// A new one.
+    /// Opens a connection to a simulated server.
     pub fn new(server: &SimServer) -> Connection {
         Connection { end: server.connect(), received: Vec::new() }
     }
 
-    /// Whether the node has closed it.
+    /// Returns whether the node has closed the connection.
     pub fn is_closed(&self) -> bool {
         self.end.is_closed()
     }
@@ -190,10 +193,10 @@ impl Connection {
         Ok(replies)
     }
 
-    /// Sends commands of which the last one decides.
+    /// Sends a pipeline of commands and returns the last reply, which determines the result.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// Fails if any command returns an error or the connection is closed.
     pub async fn decide(
         &mut self,
         request: Request,
@@ -206,7 +209,8 @@ impl Connection {
             _ => None,
         });
         match (last, first) {
-            // The reason why a transaction was not run is in the error of the command that spoilt it.
+            // `EXECABORT` does not give the cause, so use the error of the command that made the
+            // transaction fail.
             (Reply::Error(last), Some(first)) if last.starts_with("EXECABORT") => {
                 Err(refusal(&first))
             }
@@ -219,10 +223,10 @@ impl Connection {
         }
     }
 
-    /// Asks for something.
+    /// Executes `request` on `subject`, using the commands that the given style calls for.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// Fails if the request is rejected, its outcome is unknown, or the reply is invalid.
     pub async fn request(
         &mut self,
         subject: &Subject,
@@ -248,7 +252,8 @@ impl Connection {
             reply if !is_transaction => vec![reply],
             reply => return Err(Refused::Wrong(format!("{request:?}: {reply:?}"))),
         };
-        // What a corrupt disk kept from being read was not read. A write is done whole or not at all.
+        // A read inside a transaction may fail because of disk corruption. A write must be atomic,
+        // so a partial failure is an invalid reply.
         let error = answers.iter().find(|answer| matches!(answer, Reply::Error(_)));
         if let (Request::Read, Some(Reply::Error(text))) = (request, error) {
             return Err(refusal(text));
@@ -256,7 +261,7 @@ impl Connection {
         Ok(answer(subject, request, &answers)?.into())
     }
 
-    /// Reads from this node, whether it leads or not.
+    /// Performs a bounded-staleness read on the connected node, which need not be the leader.
     async fn read_stale(&mut self, subject: &Subject, bound: Duration) -> Result<Answer, Refused> {
         let bound = bound.as_millis().to_string();
         let begin = command(&[b"READONLY", b"MAXSTALENESS", bound.as_bytes()]);
@@ -270,7 +275,7 @@ impl Connection {
         }
     }
 
-    /// Asks for something of a key that expires.
+    /// Executes a request on an expiring key.
     async fn request_until(
         &mut self,
         subject: &Subject,
@@ -290,7 +295,8 @@ impl Connection {
         Ok(Response { answer, deadline })
     }
 
-    /// Adds by setting the sum, unless what was read has changed meanwhile.
+    /// Increments a value with an optimistic read-modify-write transaction, which fails if the
+    /// value changes concurrently.
     async fn add_watched(
         &mut self,
         subject: &Subject,
@@ -299,7 +305,7 @@ impl Connection {
     ) -> Result<Answer, Refused> {
         let mut look = vec![[vec![b"WATCH".to_vec()], subject.keys.clone()].concat()];
         look.extend(commands(subject, Request::Read, false));
-        // Until here nothing happens.
+        // Nothing has been written yet, so a failure here is treated like a failed read.
         let seen = self.decide(Request::Read, &look).await?;
         let Answer::Value(before) = answer(subject, Request::Read, &[seen])? else {
             return Err(Refused::Wrong("a read returns no value".into()));
@@ -309,7 +315,7 @@ impl Connection {
         let request = Request::Set(sum);
         match self.decide(request, &commands(subject, request, true)).await? {
             Reply::Array(parts) => match parts.last() {
-                // An element could not be read.
+                // The write failed because an element of the collection could not be read.
                 Some(Reply::Error(text)) => Err(refusal(text)),
                 _ => Ok(Answer::Sum(sum)),
             },
@@ -323,12 +329,13 @@ fn ends_transaction(commands: &[Command]) -> bool {
     commands.last().is_some_and(|words| words == &[b"EXEC".to_vec()])
 }
 
-/// The outcome of a request without an answer.
+/// Classifies a request that received no reply: a read can be retried, while a write may have taken
+/// effect.
 pub fn unknown_outcome(request: Request) -> Refused {
     if request == Request::Read { Refused::NotNow } else { Refused::Unknown }
 }
 
-/// The commands of a request, in a transaction or not.
+/// Builds the commands for a request, optionally wrapped in a transaction.
 fn commands(subject: &Subject, request: Request, transaction: bool) -> Vec<Command> {
     if subject.content == Content::Hash {
         return collections::commands(&subject.name, request, transaction);
@@ -361,18 +368,18 @@ fn commands(subject: &Subject, request: Request, transaction: bool) -> Vec<Comma
     in_one_transaction(inner)
 }
 
-/// A transaction with these commands.
+/// Wraps commands in `MULTI` and `EXEC`.
 pub fn in_one_transaction(inner: Vec<Command>) -> Vec<Command> {
     [vec![command(&[b"MULTI"])], inner, vec![command(&[b"EXEC"])]].concat()
 }
 
-/// What the replies to the commands of a request say.
+/// Interprets the replies to a request's commands as its logical result.
 fn answer(subject: &Subject, request: Request, replies: &[Reply]) -> Result<Answer, Refused> {
     if subject.content == Content::Hash {
         return collections::answer(request, replies);
     }
     let wrong = || Refused::Wrong(format!("{request:?} of {:?}: {replies:?}", subject.keys));
-    // Both of a pair are reported at once.
+    // `MGET` returns the values of both keys of a pair in one array.
     let replies = match replies {
         [Reply::Array(parts)] => parts,
         replies => replies,
@@ -400,7 +407,7 @@ fn one(subject: &Subject, request: Request, reply: &Reply) -> Option<Answer> {
     })
 }
 
-/// What an error says was done.
+/// Classifies an error reply by whether the request may have taken effect.
 pub fn refusal(text: &str) -> Refused {
     let text = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
     match text.split(' ').next().unwrap_or_default() {
@@ -412,17 +419,17 @@ pub fn refusal(text: &str) -> Refused {
     }
 }
 
-/// The name by which clients find a machine.
+/// Returns the host name under which clients reach a machine.
 pub fn host_name(machine: MachineId) -> String {
     format!("machine-{machine}")
 }
 
-/// The machine that a `MOVED` names.
+/// Returns the machine to which a `MOVED` error redirects.
 fn named(text: &str) -> Option<MachineId> {
     machine_at(text.split(' ').nth(2)?)
 }
 
-/// The machine that clients find at an address.
+/// Returns the machine that has the given client address.
 fn machine_at(address: &str) -> Option<MachineId> {
     let (host, _) = address.split_once(':')?;
     host.strip_prefix("machine-")?.parse().ok().map(MachineId)

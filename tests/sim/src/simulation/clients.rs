@@ -1,4 +1,5 @@
-//! Clients: they send requests to any node, follow `MOVED`, time out, and record the answers.
+//! Simulated clients, which send requests to arbitrary nodes, follow `MOVED` redirects, time out
+//! and record the results.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,80 +23,80 @@ use super::queues::Queues;
 use super::stream_history::Streams;
 use super::trace::Trace;
 
-/// How long a client waits for an answer, in milliseconds.
+/// The range from which a client's reply timeout is drawn, in milliseconds.
 pub const TIMEOUT: RangeInclusive<u64> = 100..=1_500;
-/// How often it asks again before it does something else.
+/// Maximum number of attempts that a client makes before it gives up on a request.
 pub const ATTEMPTS: usize = 8;
 
-/// The machines with running nodes. Clones share it.
+/// A registry of the machines whose nodes are running. Clones share the same registry.
 #[derive(Clone, Default)]
 pub struct Directory(Arc<Mutex<BTreeMap<MachineId, Running>>>);
 
-/// What runs on a machine.
+/// Handles to the node that is running on a machine.
 #[derive(Clone)]
 pub struct Running {
-    /// The machine as the runtime sees it.
+    /// The simulated host on which the node's tasks run.
     pub host: Host,
-    /// The node with its server.
+    /// The simulated server, which contains the cluster node.
     pub server: Arc<SimServer>,
 }
 
 impl Running {
-    /// The group of a shard, if it is on this node.
+    /// Returns the Raft group of `shard`, if this node has a replica of it.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
         self.server.group(shard)
     }
 }
 
 impl Directory {
-    /// Its node runs from now on.
+    /// Registers a machine whose node has started.
     pub fn add(&self, machine: MachineId, running: Running) {
         self.0.lock().insert(machine, running);
     }
 
-    /// It does not any more.
+    /// Unregisters a machine whose node has stopped.
     pub fn remove(&self, machine: MachineId) {
         self.0.lock().remove(&machine);
     }
 
-    /// What runs on a machine, if it runs.
+    /// Returns the node on `machine`, if it is running.
     pub fn get(&self, machine: MachineId) -> Option<Running> {
         self.0.lock().get(&machine).cloned()
     }
 
-    /// All of them.
+    /// Returns all machines whose nodes are running.
     pub fn machines(&self) -> Vec<MachineId> {
         self.0.lock().keys().copied().collect()
     }
 
-    /// The newest topology that one of them knows.
+    /// Returns the newest topology known to any running node.
     pub fn newest(&self) -> Option<Arc<Topology>> {
         let running = self.0.lock();
         let known = running.values().filter_map(|running| running.server.topology());
         known.max_by_key(|topology| topology.epoch())
     }
 
-    /// A random running machine.
+    /// Picks a random running machine, or returns `None` if there is none.
     pub fn any(&self, random: &mut Random) -> Option<MachineId> {
         let machines = self.machines();
         (!machines.is_empty()).then(|| *random.pick(&machines))
     }
 }
 
-/// What clients do.
+/// The parameters that determine which requests a simulated client sends.
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// How many shards there are.
     pub shards: ShardCount,
-    /// Subjects of each.
+    /// The number of registers (keys or key pairs) that clients use in each shard.
     pub subjects: u8,
-    /// Milliseconds between two requests, at most.
+    /// The maximum pause between requests, in milliseconds.
     pub rest: u64,
-    /// Of a thousand requests, so many are reads.
+    /// The fraction of requests that are reads, in thousandths.
     pub reads: u64,
-    /// Of a thousand requests, so many are of keys that expire.
+    /// The fraction of requests that target expiring keys, in thousandths.
     pub expiring: u64,
-    /// Of a thousand reads of other keys, so many may be answered by any replica.
+    /// The fraction of reads of non-expiring keys that any replica may serve, in thousandths.
     pub following: u64,
     pub content: Content,
 }
@@ -107,7 +108,7 @@ pub enum Content {
     Collections,
 }
 
-/// How many subjects of each shard expire.
+/// Number of expiring keys that clients use in each shard.
 pub const EXPIRING: u8 = 2;
 
 pub struct Client {
@@ -120,12 +121,12 @@ pub struct Client {
     pub trace: Trace,
     pub random: Random,
     pub connections: BTreeMap<MachineId, Connection>,
-    /// Becomes true when it is to end.
+    /// Set to true to tell the client to stop.
     pub stop: Arc<AtomicBool>,
 }
 
 impl Client {
-    /// Sends requests until it is stopped.
+    /// Sends random requests until the client is told to stop.
     pub async fn run(mut self) {
         let mut hint = None;
         while !self.stop.load(Ordering::SeqCst) {
@@ -141,7 +142,7 @@ impl Client {
             let subjects = if expires { EXPIRING } else { self.habits.subjects };
             let number = u8::try_from(self.random.below(u64::from(subjects))).unwrap_or(0);
             let (subject, request, words) = if expires {
-                // The last key is not used for long enough to expire.
+                // The last key is rarely written, so that it has time to expire.
                 let is_quiet = number == EXPIRING - 1 && !self.random.chance(30);
                 let request = if is_quiet { Request::Read } else { self.request_until() };
                 let words = Style::Until(Terms::any(request, &mut self.random));
@@ -175,7 +176,7 @@ impl Client {
         }
     }
 
-    /// Writes down a call.
+    /// Records a call in the history, along with the value's expiry time if the key expires.
     fn note(&self, call: Call, words: Style, reported: Option<Response>) {
         let Style::Until(terms) = words else { return self.history.add(call) };
         let deadline = reported.map_or(terms.unanswered(), |reported| reported.deadline);
@@ -196,7 +197,7 @@ impl Client {
         }
     }
 
-    /// Repeats a request until it is answered or times out. Returns the next machine to ask.
+    /// Retries a request until it is answered or times out. Returns the machine to contact next.
     pub(super) async fn ask(
         &mut self,
         subject: &Subject,
@@ -206,7 +207,8 @@ impl Client {
     ) -> Option<MachineId> {
         let name = subject.name.escape_ascii().to_string();
         for _ in 0..ATTEMPTS {
-            // What was refused before did not happen.
+            // Start a new call for each attempt, because earlier attempts were rejected and had no
+            // effect.
             let since = self.trace.now().saturating_sub(words.staleness());
             let call = begin(self.number, &subject.name, request, since);
             let Some(machine) = hint.or_else(|| self.directory.any(&mut self.random)) else {
@@ -234,16 +236,16 @@ impl Client {
             }
             tokio::time::sleep(self.random.millis(1..=60)).await;
         }
-        // Nothing happened.
+        // No attempt took effect, so there is nothing to record.
         hint
     }
 
-    /// The open connection to a machine, or a new one.
+    /// Takes the cached connection to a machine, or opens a new one.
     pub(super) fn connection(&mut self, machine: MachineId) -> Result<Connection, Refused> {
         let kept = self.connections.remove(&machine).filter(|kept| !kept.is_closed());
         Ok(match kept {
             Some(kept) => kept,
-            // Refused connections ask for nothing.
+            // If the machine is down, the connection is refused and no request is sent.
             None => Connection::new(&self.directory.get(machine).ok_or(Refused::NotNow)?.server),
         })
     }
@@ -262,7 +264,8 @@ impl Client {
         let reported =
             tokio::time::timeout(timeout, asking).await.map_err(|_| unknown_outcome(request))?;
         tokio::time::sleep(self.random.millis(0..=3)).await;
-        // Closing the connection discards the rest of a refused transaction.
+        // Keep the connection only on success. Closing it discards the remainder of a rejected
+        // transaction.
         if reported.is_ok() {
             self.connections.insert(machine, connection);
         }

@@ -16,22 +16,24 @@ use super::expiry::Clocks;
 use super::machine::{Environment, Machine, MachineId, Settings};
 use super::trace::{Events, Trace};
 
-/// How long founding a cluster may take, and any step of the end.
+/// Time limit for bootstrapping the cluster, and for each step at the end of a run.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const TICK: Duration = Duration::from_millis(50);
-/// How long replicas may take to reach their nodes. This includes the timeout of a lost order.
+/// Time limit for replicas to move to their assigned nodes. It allows for a lost placement order to
+/// time out.
 pub const LONG: Duration = Duration::from_secs(60);
 
-/// From this seed on, the nodes are a replicated server.
+/// The first seed that simulates a replicated server instead of a sharded cluster.
 pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
-/// From this seed on, the logs exceed the memory of the nodes. The ranges below it repeat: first
-/// clusters, then replicated servers.
+/// The first seed in which the nodes' logs exceed their memory. The lower seed ranges repeat from
+/// here: sharded clusters first, then replicated servers.
 pub const FIRST_COLD_SEED: u64 = 2_000_000;
-/// The memory for records under such seeds, in bytes.
+/// The memory budget for records in low-memory runs, in bytes.
 const TINY_BUDGET: u64 = 8 << 10;
 
 pub struct Cluster {
-    /// The generator of the run. The order of its draws defines what a seed does.
+    /// The run's random number generator. Changing the order in which values are drawn changes what
+    /// every seed does.
     pub random: Random,
     pub trace: Trace,
     pub machines: BTreeMap<MachineId, Machine>,
@@ -39,13 +41,13 @@ pub struct Cluster {
     /// Members of the cluster that are not about to leave it.
     pub members: BTreeSet<MachineId>,
     pub factor: ReplicationFactor,
-    /// Members with corrupt disks, and the nodes they were.
+    /// The machines with corrupt disks, each with the node id that it had when it was corrupted.
     pub corrupt: BTreeMap<MachineId, NodeId>,
     pub harm: Harm,
     pub directory: Directory,
     pub environment: Environment,
     pub clocks: Clocks,
-    /// The time of day.
+    /// The true wall-clock time in the simulation.
     pub today: UnixMillis,
     /// Machines whose wall clocks are wrong.
     pub wrong_clocks: BTreeSet<MachineId>,
@@ -55,19 +57,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The cluster of a seed, without machines yet.
+    /// Creates the cluster configuration for a seed, without any machines yet.
     pub fn new(seed: u64, events: Events) -> Cluster {
         let mut random = Random::new(seed ^ 0x005E_ED0F_A11C_E000);
         let network_random = random.fork();
         let is_replicated = seed % FIRST_COLD_SEED >= FIRST_REPLICATED_SEED;
         let counts: &[u16] = match seed % 12 {
             _ if is_replicated => &[1],
-            // Several shards are split at once, while others move.
+            // Use more shards, so that several are split concurrently while others are being moved.
             11 => &[6, 8],
             _ => &[1, 2, 3],
         };
         let shards = ShardCount::new(*random.pick(counts)).expect("few shards are allowed");
-        // A third of the clusters grow. The others are the same as before this option existed.
+        // A third of the clusters grow by splitting shards. The choice draws no random value, so it
+        // does not affect the other seeds.
         let sharding = match seed % 3 {
             2 => Sharding::Growing(shards),
             _ => Sharding::Fixed(shards),
@@ -95,12 +98,12 @@ impl Cluster {
         }
     }
 
-    /// Whether nodes with corruption that cannot be repaired replace themselves.
+    /// Returns whether nodes with unrepairable corruption replace themselves automatically.
     pub fn replaces_itself(&self) -> bool {
         self.environment.settings.on_damage == OnCorruption::Replace
     }
 
-    /// Whether offline nodes count as lost.
+    /// Returns whether nodes that stay offline are eventually declared lost.
     pub fn takes_for_lost(&self) -> bool {
         self.environment.settings.lost_after > 0
     }
@@ -116,7 +119,7 @@ impl Cluster {
         self.check()
     }
 
-    /// Adds a machine with an empty disk. It is off.
+    /// Adds a powered-off machine with an empty disk.
     pub fn add_machine(&mut self, machine: MachineId) {
         let environment = self.environment.clone();
         let random = self.random.fork();

@@ -1,5 +1,5 @@
-//! Clients that use large collections: a hash whose fields must always agree, a list that is a queue
-//! (`queues.rs`), and a stream (`streams.rs`).
+//! Simulated clients for large collections: a hash whose fields must always be consistent, a list
+//! used as a queue (`queues.rs`), and a stream (`streams.rs`).
 //!
 //! ```text
 //!  value 7    a: 7, b: 7, p0: xxx…, p1: xxx…, …      HGETALL must return all of it, or what another write left
@@ -8,7 +8,7 @@
 //!  set 10     HSET h a 10 b 10                            fields that never expire; only two elements change
 //! ```
 //!
-//! Only one seed in five has such clients.
+//! Only one in five seeds runs these clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,25 +25,26 @@ use super::machine::MachineId;
 use super::queues::Queues;
 use super::stream_history::Streams;
 
-/// The distance between two seeds whose clients use collections.
+/// One in this many seeds runs the collection clients.
 const WORLDS: u64 = 5;
-/// Number of these clients.
+/// Number of clients that use collections in a run.
 pub const CLIENTS: u64 = 2;
-/// Fields of a hash that make it large, and the length of each.
+/// Number of padding fields that are added to make a hash large.
 const PADS: usize = 60;
 const PAD_LENGTH: usize = 80;
-/// A deadline of fields that no clock reaches, in milliseconds since 1970.
+/// A field expiry time that the simulation never reaches (the year 2100), in Unix milliseconds.
 const FAR: &[u8] = b"4102444800000";
 
 pub struct Collections {
-    /// A generator of its own, so that all other random decisions of a seed remain the same.
+    /// A separate generator, so that the collection workload does not change a seed's other random
+    /// decisions.
     pub random: Option<Random>,
     pub queues: Queues,
     pub streams: Streams,
 }
 
 impl Collections {
-    /// The collections for a seed.
+    /// Creates the collection workload for a seed. It is disabled for most seeds.
     pub fn new(seed: u64) -> Collections {
         let random = (seed % WORLDS == WORLDS - 1).then(|| Random::new(!seed ^ 0xC011));
         Collections { random, queues: Queues::default(), streams: Streams::default() }
@@ -65,7 +66,7 @@ impl Collections {
 }
 
 impl Client {
-    /// Sends a request to a collection of a shard. Returns the next machine to ask.
+    /// Sends a random request to one of a shard's collections. Returns the machine to contact next.
     pub(super) async fn use_collection(
         &mut self,
         shard: ShardId,
@@ -93,8 +94,8 @@ impl Client {
     }
 }
 
-/// The commands of a request to a hash. No command reads elements after another one has written, as that
-/// read could fail.
+/// Builds the commands for a request on a hash. No command reads elements after an earlier one has
+/// written, because that read could fail.
 pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command> {
     let inner = match request {
         Request::Read => vec![command(&[b"HGETALL", key])],
@@ -123,7 +124,7 @@ pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command>
     in_one_transaction(inner)
 }
 
-/// The answer in the replies to the commands of a request to a hash.
+/// Interprets the replies to a request on a hash as its logical result.
 pub fn answer(request: Request, replies: &[Reply]) -> Result<Answer, Refused> {
     let wrong = || Refused::Wrong(format!("{request:?} of a hash: {replies:?}"));
     Ok(match (request, replies) {
@@ -134,7 +135,8 @@ pub fn answer(request: Request, replies: &[Reply]) -> Result<Answer, Refused> {
     })
 }
 
-/// The value of a hash with these fields. `None` if they do not belong together.
+/// Decodes the value that a hash's fields represent. Returns `None` if the fields are inconsistent
+/// with each other.
 fn value(fields: &[Reply]) -> Option<Option<u64>> {
     let mut found: BTreeMap<&[u8], &[u8]> = BTreeMap::new();
     for pair in fields.chunks(2) {

@@ -1,8 +1,8 @@
-//! Checks at every step that no sound copy is dropped while its shard has fewer than it should,
-//! except by force. The steps are a change of the voters, and the erasure of a replica.
+//! Checks that a healthy replica is never dropped while its shard is under-replicated, unless an
+//! operator forces it. The check runs on every change of voters and every deletion of a replica.
 //!
-//! The checker knows which processes run. The nodes learn that later, so a copy counts as missing
-//! only after [`GRACE`].
+//! The checker knows immediately when a process stops, but the nodes only find out later. A replica
+//! therefore counts as missing only after [`GRACE`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,14 @@ use tokio::time::Instant;
 
 use super::trace::Trace;
 
-/// The failure detector's timeout, and the delays of a heartbeat and of an order.
+/// How long the cluster may take to react to a failure: the failure detector's timeout, plus the
+/// delays of one heartbeat and one placement order.
 pub const GRACE: Duration = Duration::from_secs(8);
-/// A replica is sound if it appends an entry within this time after its leader.
+/// A replica counts as healthy if it appends an entry within this time of its leader doing so.
 const PROMPTLY: Duration = Duration::from_millis(100);
 
-/// Clones share it.
+/// Verifies that the cluster never drops a replica that it still needs. Clones share the same
+/// state.
 #[derive(Clone, Debug)]
 pub struct CopyChecker {
     state: Arc<Mutex<State>>,
@@ -33,18 +35,20 @@ pub struct CopyChecker {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest one in any log.
+    /// The newest topology that has been appended to any node's log.
     topology: Option<Topology>,
-    /// When the factor or the forced drains last changed. Nodes may still act on the old ones.
+    /// When the replication factor or the set of forced drains last changed. Nodes may act on the
+    /// old values for a while.
     rules_changed: Option<Instant>,
-    /// Since when nodes have had no process.
+    /// The time at which each currently stopped node went down.
     down: BTreeMap<NodeId, Instant>,
-    /// When the leaders appended their changes of voters.
+    /// The time at which each change of voters was appended by its leader.
     changes: BTreeMap<(ShardId, EntryId), Instant>,
 }
 
 impl State {
-    /// The topology, unless an operator has forced one of these nodes to drop its copies.
+    /// Returns the topology to check against, or `None` if the rules changed recently or an
+    /// operator has forced one of the `leaving` nodes to drain.
     fn in_force(&self, leaving: &NodeSet) -> Option<&Topology> {
         let is_known = self.rules_changed.is_none_or(|at| at.elapsed() > GRACE);
         self.topology.as_ref().filter(|it| is_known && it.forced_drains().is_disjoint(leaving))
@@ -111,7 +115,8 @@ impl CopyChecker {
         let Some(topology) = state.in_force(&(old - new)) else { return };
         let is_counted = topology.node(node).is_some_and(|it| it.state != NodeState::Gone)
             && topology.corruption(node).is_none();
-        // A group has two voters only while its single copy moves.
+        // Two voters count as one replica, because a group has two only while its single replica is
+        // being moved.
         let before = if old.len() == 2 { 1 } else { old.len() };
         let needed = before.min(topology.required_copies(shard).get().into());
         let left = state.copies(new);
@@ -122,13 +127,14 @@ impl CopyChecker {
         }
     }
 
-    /// A node has erased a complete replica.
+    /// Checks that `shard` still has enough replicas after `node` has deleted a complete one.
     pub fn erased(&self, node: NodeId, shard: ShardId) {
         let state = self.state.lock();
         let topology = state.in_force(&[node].into());
         let Some(topology) = topology.filter(|_| shard != META_GROUP) else { return };
         let Some(group) = topology.replicas(shard) else { return };
-        // It may make way for a shard that was split off it.
+        // An outdated replica may be deleted to make room for a replica of a shard that was split
+        // off from it.
         let makes_way = matches!(topology.shards().sharding(), Sharding::Growing(_))
             && topology.groups_of(node).any(|other| other > shard);
         let needed = usize::from(topology.replication_factor().get());

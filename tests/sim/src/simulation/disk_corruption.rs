@@ -1,4 +1,4 @@
-//! Corrupt disks: bytes change, or can no longer be read.
+//! Injects disk corruption by changing bytes or making them unreadable.
 //!
 //! ```text
 //!  node running ── a read: an error for that key │ a Raft log: its group stops │ not accessed: no effect
@@ -7,7 +7,8 @@
 //!     or, if nodes replace themselves: repaired, or another node on the same machine
 //! ```
 //!
-//! Never more machines at a time than the cluster can do without.
+//! The number of machines that are corrupt at the same time never exceeds what the cluster can
+//! tolerate.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,17 +24,17 @@ use super::machine::{MachineId, data_dir};
 use super::operator::Operator;
 use super::supervisor::Supervisor;
 
-/// Size of a sector: it becomes corrupt as a whole.
+/// Size in bytes of a disk sector, which is corrupted as a unit.
 const SECTOR: u64 = 512;
-/// Smaller segments are not corrupted.
+/// Minimum size in bytes of a segment that may be corrupted.
 const LEAST: u64 = 3 * SECTOR;
 
-/// The worst that has happened to any disk.
+/// The most severe damage that has been injected into any disk during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     None,
     Corruption,
-    /// A wrong value under a valid checksum.
+    /// A wrong value was stored with a valid checksum.
     Forgery,
 }
 
@@ -52,7 +53,7 @@ enum Corruption {
 const CORRUPTIONS: [Corruption; 4] =
     [Corruption::Flipped, Corruption::Zeroed, Corruption::Misplaced, Corruption::Unreadable];
 
-/// Corrupts a place on a disk that the cluster can do without.
+/// Corrupts the disk of a random machine, if the cluster can tolerate losing another one.
 pub fn corrupt_disk(cluster: &mut Cluster) {
     let whole = cluster.members.iter().copied().filter(|id| !cluster.corrupt.contains_key(id));
     let whole: Vec<MachineId> = whole.collect();
@@ -60,7 +61,8 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
     if cluster.members.len() - whole.len() >= spared {
         return;
     }
-    // The replacement of a lost node may still lack entries that only the victim has.
+    // Skip while placement is unfinished, because a lost node's replacement may lack entries that
+    // only the victim has.
     if cluster.takes_for_lost() && cluster.unfinished().is_some() {
         return;
     }
@@ -92,7 +94,7 @@ pub async fn replace_corrupt(
         supervisor.await_joined(cluster, machine).await?;
     }
     for victim in corrupt {
-        // One of them may be on its way out already.
+        // Skip a corrupt machine that is already leaving the cluster.
         if cluster.members.contains(&victim) {
             operator.replace_machine(cluster, supervisor, victim).await;
             let newest = cluster.members.last().copied();
@@ -102,7 +104,8 @@ pub async fn replace_corrupt(
     operator.end_replacements(cluster, supervisor).await
 }
 
-/// Waits until each corrupt machine is another node, or is repaired and survives a restart.
+/// Waits until each corrupt machine has either rejoined as a new node, or has been repaired and
+/// survived a restart.
 pub async fn await_repaired(
     cluster: &mut Cluster,
     supervisor: &mut Supervisor,
@@ -139,12 +142,12 @@ pub async fn await_repaired(
     Ok(())
 }
 
-/// Corrupts a place in a segment. More was written after it: the last bytes of a log that was not
-/// closed could not be distinguished from a torn write.
+/// Corrupts a random location in a segment. The end of the log is avoided, because corruption there
+/// is indistinguishable from a torn write after an unclean shutdown.
 fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
     let segments = disk.files().into_iter().map(|(path, _)| path);
     let segments = segments.filter(|path| path.extension().is_some_and(|ending| ending == "seg"));
-    // Not in a store that was moved aside.
+    // Ignore the segments of a corrupt store that has been moved aside.
     let segments = segments.filter(|path| path.starts_with(data_dir().join(SEGMENTS)));
     let mut segments: Vec<_> = segments.collect();
     segments.sort();
@@ -173,7 +176,7 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
     Some(format!("bits flip: {corruption:?} at {place} of {used} in {}", path.display()))
 }
 
-/// The files and offsets at which a store has these bytes.
+/// Returns the file and offset of every occurrence of `bytes` in the store's segments.
 pub fn places_of(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
     let segments = data_dir().join(SEGMENTS);
     let mut places = Vec::new();
@@ -185,7 +188,8 @@ pub fn places_of(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
     places
 }
 
-/// No replica is accused of other records, and digests differ only where records cannot be read.
+/// Checks for false alarms. A replica may be outvoted only if a value was forged, and digests may
+/// differ only if a disk was damaged.
 pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
     for (id, machine) in &cluster.machines {
         let Some(member) = machine.process().and_then(|it| it.running.server.node()?.member())
@@ -203,7 +207,8 @@ pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// See [`ScriptedCluster::forge`](super::ScriptedCluster::forge).
+/// Changes values directly in one store, bypassing replication. See
+/// [`ScriptedCluster::forge`](super::ScriptedCluster::forge).
 pub fn forge(store: &KvStore, old: &str, new: Option<&str>) -> aryavarth::Result<()> {
     let mut batch = WriteBatch::new();
     for info in store.keyspaces() {

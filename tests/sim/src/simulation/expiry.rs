@@ -1,4 +1,5 @@
-//! Keys that expire: in which words they are asked about, and what their deadlines allow.
+//! The commands that simulated clients use on expiring keys, and the model of when those keys may
+//! disappear.
 //!
 //! ```text
 //!  MULTI, SET k 7 PX 900, PEXPIRETIME k, EXEC  ─▶ OK, D: the value 7 is there until D
@@ -8,9 +9,10 @@
 //!   it is there   │   it may go, once, and stays away         │ it is gone
 //! ```
 //!
-//! Each value is given once and has one deadline, so a new deadline comes with a new value. That the time has come
-//! is a call without an answer: it may be done at any moment from shortly before the deadline on. What the wall clocks of a few
-//! machines show makes no difference.
+//! Every value is written once and has a single expiry time, so changing the expiry also writes a
+//! new value. For the linearizability check, an expiration is modeled as a call that never returns,
+//! and that can take effect at any time from shortly before the deadline. These rules must hold
+//! even if a few machines have wrong wall clocks.
 
 use std::collections::BTreeMap;
 
@@ -23,51 +25,54 @@ use super::client_protocol::{Command, Refused, command};
 use super::history::Call;
 use super::machine::MAX_SKEW;
 
-/// Milliseconds by which a key may expire early: wall clocks that are right differ, and a new leader raises its
-/// clock to the time mark, by up to 1.2 seconds.
+/// How early a key may expire, in milliseconds. This allows for skew between correct clocks, and
+/// for a new leader advancing its clock to the shard's time mark by up to 1.2 seconds.
 const AHEAD: u64 = 1_200 + MAX_SKEW;
-/// Microseconds after its deadline until a key must be gone. A leader that has just come, or was held up, waits for its marks.
+/// How long a key may outlive its expiry time, in microseconds. A newly elected or stalled leader
+/// first has to wait for its time marks.
 const GRACE: u64 = 6_000_000;
 
-/// How long a value is to be there.
+/// The time to live that a request gives to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Terms {
-    /// `PX`, `PEXPIRE`.
+    /// A time to live in milliseconds, set with `PX` or `PEXPIRE`.
     Milliseconds(u64),
-    /// `EX`, `EXPIRE`.
+    /// A time to live in seconds, set with `EX` or `EXPIRE`.
     Seconds(u64),
-    /// `PERSIST`.
+    /// No expiry, set with `PERSIST`.
     Forever,
 }
 
-/// Until when a value is there, in milliseconds of the nodes' clocks.
+/// The expiry time of a value, as reported by the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
-    /// Until then.
+    /// The value expires at this Unix timestamp, in milliseconds.
     At(u64),
-    /// For ever.
+    /// The value never expires.
     Never,
 }
 
 impl Terms {
-    /// Some terms for a request.
+    /// Picks a random time to live that is valid for `request`.
     pub fn any(request: Request, random: &mut Random) -> Terms {
         match random.below(10) {
             0..3 if matches!(request, Request::Replace(_)) => Terms::Forever,
             0..5 => Terms::Seconds(1 + random.below(8)),
-            // Longer than clocks differ: it may not go by itself, unless one jumps.
+            // This time to live exceeds any clock skew, so the value should not expire unless a
+            // clock jumps.
             5..7 => Terms::Milliseconds(30_000 + random.below(30_000)),
             _ => Terms::Milliseconds(300 + random.below(4_000)),
         }
     }
 
-    /// What is known of the deadline without an answer.
+    /// Returns the expiry time that can be inferred for a request that received no reply.
     pub fn unanswered(self) -> Option<Deadline> {
         (self == Terms::Forever).then_some(Deadline::Never)
     }
 }
 
-/// The commands of a request, which are a transaction.
+/// Builds the transaction for a request on an expiring key. Its last command reads the key's expiry
+/// time.
 pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
     let (option, name, amount): (&[u8], &[u8], u64) = match terms {
         Terms::Milliseconds(amount) => (b"PX", b"PEXPIRE", amount),
@@ -98,7 +103,8 @@ pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
     [vec![begin], inner, vec![until, end]].concat()
 }
 
-/// What the replies say, and the deadline of the value that is there then.
+/// Interprets a transaction's replies, and returns the result together with the key's expiry time
+/// afterwards.
 pub fn answer(request: Request, replies: &[Reply]) -> Result<(Answer, Option<Deadline>), Refused> {
     let wrong = || Refused::Wrong(format!("{request:?} of a key that expires: {replies:?}"));
     let (Reply::Integer(until), said) = replies.split_last().ok_or_else(wrong)? else {
@@ -131,7 +137,7 @@ pub fn answer(request: Request, replies: &[Reply]) -> Result<(Answer, Option<Dea
     Ok((answer, deadline))
 }
 
-/// The value that is there after a request was answered like this.
+/// Returns the value that the key holds after `request`, if the request and its answer reveal it.
 fn value_after(request: Request, answer: Option<Answer>) -> Option<u64> {
     match (request, answer) {
         (_, Some(Answer::Value(value))) => value,
@@ -141,15 +147,16 @@ fn value_after(request: Request, answer: Option<Answer>) -> Option<u64> {
     }
 }
 
-/// The deadlines of values. A value of which none is known may go at any time.
+/// The observed expiry time of each value. A value whose expiry time is unknown may disappear at
+/// any time.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines(BTreeMap<u64, Option<Deadline>>);
 
 impl Deadlines {
-    /// Takes note of the reply to a request, or of what it may have done.
+    /// Records the expiry time of the value that a request read, wrote or may have written.
     ///
     /// # Errors
-    /// If the value has another deadline.
+    /// Fails if a different expiry time was already observed for the same value.
     pub fn note(
         &mut self,
         (request, answer): (Request, Option<Answer>),
@@ -168,7 +175,7 @@ impl Deadlines {
         }
     }
 
-    /// The latest one.
+    /// Returns the latest known expiry time, or 0 if there is none.
     pub fn latest(&self) -> u64 {
         let moments = self.0.values().filter_map(|deadline| match deadline {
             Some(Deadline::At(moment)) => Some(*moment),
@@ -177,11 +184,11 @@ impl Deadlines {
         moments.max().unwrap_or(0)
     }
 
-    /// Calls that say when the time of values came, for each key; and the first value that was there too long.
-    /// If nodes evict keys that expire, their time may come at any moment.
+    /// Returns a synthetic `Expire` call for each value that may have expired, starting at the
+    /// earliest permitted time. If nodes evict expiring keys, a value may disappear at any time.
     ///
     /// # Errors
-    /// That.
+    /// Fails if a client read a value after it should have expired.
     pub fn expiries(
         &self,
         calls: &[Call],
@@ -222,7 +229,8 @@ impl Deadlines {
     }
 }
 
-/// The time of day, in milliseconds, since when it was that, in microseconds of the run.
+/// The history of the true wall clock, which maps simulation time in microseconds to Unix time in
+/// milliseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Clocks(Vec<Shown>);
 
@@ -233,28 +241,30 @@ struct Shown {
 }
 
 impl Clocks {
-    /// From now on it is this time.
+    /// Records that the wall clock shows `time` from simulation time `since` onwards.
     pub fn note(&mut self, since: u64, time: u64) {
         self.0.push(Shown { since, time });
     }
 
-    /// The latest time.
+    /// Returns the most recently recorded wall-clock time, in Unix milliseconds.
     pub fn latest(&self) -> u64 {
         self.0.last().map_or(0, |last| last.time)
     }
 
-    /// The most that any node may take to be the time.
+    /// Returns the latest timestamp that any node may currently consider to be the present.
     pub fn horizon(&self) -> UnixMillis {
         UnixMillis(self.latest() + AHEAD)
     }
 
-    /// Since when a node may take a moment to have come.
+    /// Returns the earliest simulation time at which a node may consider the given timestamp to
+    /// have passed.
     fn may_show(&self, moment: u64) -> Option<u64> {
         let place = self.0.partition_point(|shown| shown.time + AHEAD < moment);
         self.0.get(place).map(|shown| shown.since)
     }
 
-    /// Since when each node that leads has to take it to have come.
+    /// Returns the simulation time from which every leader must consider the given timestamp to
+    /// have passed.
     fn must_show(&self, moment: u64) -> Option<u64> {
         let place = self.0.partition_point(|shown| shown.time < moment);
         self.0.get(place).map(|shown| shown.since + GRACE)

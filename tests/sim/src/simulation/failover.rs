@@ -1,7 +1,9 @@
-//! The promise of the status: if it is `ok`, any one node may fail, and writes continue within 5 s.
+//! Checks the guarantee of the cluster status: while it is `ok`, any single node can fail and
+//! writes resume within 5 seconds.
 //!
-//! Followers get slow disks or narrow links while clients write. Then a node fails, if it says `ok`.
-//! Otherwise it stops gracefully, which has the same promise.
+//! Followers are given slow disks or low-bandwidth links while clients write. If the status is
+//! still `ok`, a node is then crashed. Otherwise the node is shut down gracefully, which gives the
+//! same guarantee.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +23,18 @@ use super::world::World;
 /// How long the followers are slow before the failure.
 const SLOW_FOR: Duration = Duration::from_secs(6);
 const PROMISE: Duration = Duration::from_secs(5);
-/// For a graceful stop, in which the followers catch up while the clients go on. That takes twice
-/// their backlog. It is below the five minutes after which a node stops anyway.
+/// Time limit for a graceful shutdown, during which followers need twice their backlog to catch up
+/// because clients keep writing. It is below the five minutes after which a node stops regardless.
 const STOP_TIMEOUT: Duration = Duration::from_secs(280);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
-/// One command on a collection has up to about 64 effects. At [`EFFECT_TIME`], three of them would
-/// outlast the promise without any failure.
+/// The delay per write effect on a slow follower when clients use collections. One such command has
+/// up to about 64 effects, so at [`EFFECT_TIME`] three commands would exceed the failover limit
+/// even without a failure.
 const COLLECTION_EFFECT_TIME: Duration = Duration::from_millis(8);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 
 impl World {
-    /// Leaves a machine off if it has failed one.
+    /// Runs the failover scenario. If it stops a machine, that machine is left powered off.
     pub(super) async fn check_failover(&mut self) -> Result<(), String> {
         self.cluster.await_leaders(self.cluster.elections()).await?;
         let effect_time =
@@ -74,7 +77,7 @@ impl World {
         self.supervisor.await_none(&mut self.cluster, STOP_TIMEOUT, waits).await
     }
 
-    /// Turns a machine off, and writes to each shard.
+    /// Crashes `victim`, and checks that a write to every shard succeeds within the failover limit.
     async fn write_without(&mut self, victim: MachineId) -> Result<(), String> {
         self.cluster.crash(victim, CrashPlan::LoseUnsynced).await;
         let judge = self.judge();
@@ -87,8 +90,8 @@ impl World {
     }
 }
 
-/// Slows down one or all of the other machines than the leader of the first shard. Returns a machine
-/// whose failure would make them needed.
+/// Slows down one or all machines other than the first shard's leader. Returns a machine whose
+/// failure would make the slow ones necessary for a quorum.
 fn slow_down_followers(cluster: &mut Cluster, effect_time: Duration) -> Option<MachineId> {
     let leader = cluster.machines.values().find(|it| it.leads_any(&cluster.shards[..1]))?.id;
     let others: Vec<_> = cluster.machines.keys().copied().filter(|id| *id != leader).collect();

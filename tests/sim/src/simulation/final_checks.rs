@@ -1,4 +1,5 @@
-//! What must hold at the end, some time after the last fault.
+//! The checks that run at the end of a simulation, once the cluster has had time to recover from
+//! the last fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +16,12 @@ use super::judge::Judge;
 use super::machine::{MachineId, Records};
 use super::world::World;
 
-/// How far the clocks are put behind all deadlines in the end, in milliseconds.
+/// How far the clocks are advanced past the latest expiry deadline at the end of a run, in
+/// milliseconds.
 const LONG: u64 = 60_000;
-/// How long it takes a healthy leader to take note of that.
+/// Time allowed for a healthy leader to notice that the clocks have advanced.
 const SOON: Duration = Duration::from_millis(1_000);
-/// Time between two searches for elements without a root.
+/// Interval between scans for orphaned elements, whose collection no longer has a root record.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 impl World {
@@ -50,7 +52,7 @@ impl World {
         self.check_history()
     }
 
-    /// What clients saw is linearizable.
+    /// Checks that the history observed by the clients is linearizable.
     pub(super) fn check_history(&self) -> Result<(), String> {
         self.cluster.check()?;
         let mut calls = self.history.seen();
@@ -62,7 +64,8 @@ impl World {
         aryavarth_testkit::linearizability::check(&calls)
     }
 
-    /// All keys with a deadline have expired once all clocks are past it.
+    /// Advances all clocks past the latest deadline and checks that every key with a deadline has
+    /// expired.
     async fn expire_all(&mut self) -> Result<(), String> {
         let mut latest = self.history.deadlines().latest().max(self.cluster.clocks.latest());
         loop {
@@ -72,7 +75,8 @@ impl World {
             tokio::time::sleep(SOON).await;
             match self.judge().still_there().await? {
                 None => return Ok(()),
-                // It was written since: an abandoned request had waited for a handover.
+                // The key was written after the clocks advanced, by an abandoned request that had
+                // been waiting for a leadership transfer.
                 Some((_, Some(Deadline::At(until)))) if until > shown => latest = until,
                 Some((value, until)) => {
                     return Err(format!(
@@ -83,8 +87,8 @@ impl World {
         }
     }
 
-    /// Keys that expire are evicted from all replicas, long before their deadline, once the data
-    /// exceeds the limit.
+    /// Checks that once the data exceeds its limit, keys with a TTL are evicted from all replicas
+    /// long before their deadline.
     async fn evict_all(&mut self) -> Result<(), String> {
         let mut keys = Vec::new();
         for &shard in &self.cluster.shards {
@@ -114,7 +118,8 @@ impl World {
     }
 }
 
-/// Waits until `wrong` finds nothing. Unlike the supervisor, it leaves clocks and machines alone.
+/// Polls until `wrong` reports no problem. Unlike the supervisor's wait loop, this does not touch
+/// clocks or machines.
 async fn poll(
     cluster: &Cluster,
     interval: Duration,
@@ -130,11 +135,13 @@ async fn poll(
     Ok(())
 }
 
-/// All replicas have the same records, and nodes without a replica have none.
+/// Checks that all replicas of a shard hold the same records, and that nodes without a replica hold
+/// none.
 pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
     poll(cluster, TICK, lagging).await?;
     let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
-    // A takeover or a restart sets the time of a node ahead, and the clocks may have stood still since.
+    // A failover or restart moves a node's time forward, and the simulated clocks may not have
+    // advanced since then.
     let mut horizon = cluster.clocks.horizon();
     let farthest = aryavarth::UnixMillis(horizon.0 + 1_000);
     for machine in cluster.machines.values() {
@@ -169,7 +176,8 @@ pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// A replica that has not applied all that was committed, or one that was dropped and has left something behind.
+/// Describes a replica that has not applied every committed entry, or a dropped replica that left
+/// records behind, if there is one.
 fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
     for shard in cluster.groups() {
         let chosen = cluster.environment.raft_checker.chosen(shard);
@@ -193,7 +201,7 @@ fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
     Ok(None)
 }
 
-/// An element of a deleted collection that a machine still has.
+/// Describes an element of a deleted collection that some machine still stores, if there is one.
 fn element_without_root(cluster: &Cluster) -> Result<Option<String>, String> {
     for machine in cluster.machines.values() {
         if let Some(element) = machine.element_without_root()? {

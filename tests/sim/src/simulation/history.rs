@@ -1,4 +1,5 @@
-//! All requests of clients, with their answers.
+//! The history of all client requests and their replies, which is the input to the linearizability
+//! check.
 
 use std::sync::Arc;
 
@@ -7,23 +8,25 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::expiry::{Deadline, Deadlines};
 
-/// Values of keys that expire are above this, and no others.
+/// Values written to expiring keys are greater than this number, which distinguishes them from all
+/// other values.
 const FIRST: u64 = 1 << 40;
 
-/// A request of a key, as it is checked. Times are in microseconds.
+/// A request on one key, in the form that the linearizability checker expects. Timestamps are in
+/// microseconds.
 pub type Call = aryavarth_testkit::linearizability::Call<Vec<u8>>;
 
-/// A request without an answer.
+/// Creates a call that starts at `now` and has not been answered yet.
 pub fn begin(client: u64, key: &[u8], request: Request, now: u64) -> Call {
     Call { client, key: key.to_vec(), request, begun: now, end: None }
 }
 
-/// The same, answered.
+/// Completes `call` with the answer that arrived at `now`.
 pub fn answered(call: Call, answer: Answer, now: u64) -> Call {
     Call { end: Some((answer, now)), ..call }
 }
 
-/// All calls of a run. Clones are the same.
+/// The record of all client calls in a run. Clones share the same history.
 #[derive(Clone, Debug, Default)]
 pub struct History(Arc<Mutex<State>>);
 
@@ -31,7 +34,7 @@ pub struct History(Arc<Mutex<State>>);
 struct State {
     calls: Vec<Call>,
     deadlines: Deadlines,
-    /// Values that were given to keys that expire.
+    /// Number of unique values handed out so far for expiring keys.
     values: u64,
 }
 
@@ -40,15 +43,15 @@ impl History {
         self.0.lock()
     }
 
-    /// Adds a call that has ended, or of which the end is unknown.
+    /// Records a call that has completed or whose outcome is unknown.
     pub fn add(&self, call: Call) {
         self.state().calls.push(call);
     }
 
-    /// Adds a call of a key that expires.
+    /// Records a call on an expiring key, together with the deadline of its value.
     ///
     /// # Errors
-    /// If its value has another deadline than before.
+    /// Fails if the same value was previously seen with a different deadline.
     pub fn add_until(&self, call: Call, deadline: Option<Deadline>) -> Result<(), String> {
         let mut state = self.state();
         let answer = call.end.map(|(answer, _)| answer);
@@ -57,24 +60,24 @@ impl History {
         Ok(())
     }
 
-    /// A value that no key ever had.
+    /// Returns a unique value that has never been written to any key.
     pub fn new_value(&self) -> u64 {
         let mut state = self.state();
         state.values += 1;
         FIRST + state.values
     }
 
-    /// The deadlines of values that expire.
+    /// Returns a copy of the deadlines recorded for expiring values.
     pub fn deadlines(&self) -> Deadlines {
         self.state().deadlines.clone()
     }
 
-    /// All calls.
+    /// Returns a copy of all calls recorded so far.
     pub fn seen(&self) -> Vec<Call> {
         self.state().calls.clone()
     }
 
-    /// How many calls there were, and how many were answered.
+    /// Returns the total number of calls and the number that were answered.
     pub fn counts(&self) -> (usize, usize) {
         let calls = &self.state().calls;
         (calls.len(), calls.iter().filter(|call| call.end.is_some()).count())

@@ -1,4 +1,5 @@
-//! The client of the final checks. It asks the leaders until it gets an answer.
+//! The client that performs the final checks. It retries each request against the shard's leader
+//! until it gets an answer.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use super::cluster::{Cluster, TICK};
 use super::expiry::{Deadline, Terms};
 use super::history::{History, answered, begin};
 
-/// The number of this client in the history.
+/// The client ID under which the requests of the final checks appear in the history.
 const JUDGE: u64 = u64::MAX;
 const SUBJECTS: u8 = 8;
 
@@ -27,8 +28,8 @@ pub struct Judge<'a> {
 impl Judge<'_> {
     fn connect_to_leader(&self, shard: ShardId) -> Option<Connection> {
         let carrier = self.cluster.carrier(shard);
-        // A new shard answers before the topology lists it. If the response to the order for its
-        // split is lost, the topology lags until that order times out.
+        // A new shard starts serving before the topology lists it. If the response to the split
+        // request is lost, the topology stays stale until that request times out.
         let mut candidates = (carrier.0..=shard.0).rev().map(ShardId);
         let leader = candidates.find_map(|candidate| {
             self.cluster.machines.values().find(|machine| machine.leads_any(&[candidate]))
@@ -36,7 +37,8 @@ impl Judge<'_> {
         Some(Connection::new(&leader.process()?.running.server))
     }
 
-    /// Asks the leaders until there is an answer.
+    /// Sends a request to the shard's current leader, retrying until it is answered or the time
+    /// allowed for elections runs out.
     pub async fn insist(
         &self,
         shard: ShardId,
@@ -80,7 +82,7 @@ impl Judge<'_> {
         Err(format!("shard {shard} is unavailable for {within:?}"))
     }
 
-    /// The replies to reads in one transaction, from the leader of a shard.
+    /// Runs `reads` in a single transaction on the shard's leader and returns their replies.
     pub async fn read_together(
         &self,
         shard: ShardId,
@@ -106,7 +108,7 @@ impl Judge<'_> {
         Err(format!("collections of shard {shard} are unavailable, without any fault: {last:?}"))
     }
 
-    /// Each shard is available: a write, then a read of every key.
+    /// Checks that a shard is available by writing one key and then reading every key.
     pub async fn serve_each(&self, shard: ShardId) -> Result<(), String> {
         let subject =
             |number| Subject::new(self.cluster.environment.sharding.most(), shard, number);
@@ -117,7 +119,7 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// A value that can expire, and has not.
+    /// Returns a value that has a deadline but has not expired yet, if any shard still serves one.
     pub async fn still_there(&self) -> Result<Option<(u64, Option<Deadline>)>, String> {
         for &shard in &self.cluster.shards {
             for number in 0..EXPIRING {

@@ -1,4 +1,4 @@
-//! A machine: disk, clock, and the process of its node.
+//! A simulated machine, consisting of a disk, a clock and the process that runs its node.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -29,7 +29,8 @@ use super::raft_checker::RaftChecker;
 use super::trace::{Events, Trace};
 use super::watched_store::LogWatcher;
 
-/// A machine. The cluster decides which node it is, and that can change.
+/// Identifies a simulated machine. This differs from the node ID, which the cluster assigns and
+/// which can change over the machine's lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MachineId(pub u64);
 
@@ -39,15 +40,16 @@ impl fmt::Display for MachineId {
     }
 }
 
-/// The machine of each node. Clones share it.
+/// Maps each node to the machine that it runs on. Clones share the same map.
 #[derive(Clone, Debug, Default)]
 pub struct NodeLocations(Arc<Mutex<BTreeMap<NodeId, MachineId>>>);
 
 impl NodeLocations {
-    /// A machine becomes a node, or goes on as it.
+    /// Records that `machine` is running as `node`, either for the first time or again.
     ///
     /// # Errors
-    /// If another one is that node, or this one has become another node since.
+    /// Fails if another machine already uses that node ID, or if this machine has since been given
+    /// a newer one.
     pub fn note(&self, machine: MachineId, node: NodeId) -> Result<(), String> {
         if let Some(newest) = self.newest(machine).filter(|newest| *newest > node) {
             return Err(format!("machine {machine} is node {node} again, after it was {newest}"));
@@ -59,26 +61,26 @@ impl NodeLocations {
         }
     }
 
-    /// Where a node is.
+    /// Returns the machine that `node` runs on.
     pub fn of(&self, node: NodeId) -> Option<MachineId> {
         self.0.lock().get(&node).copied()
     }
 
-    /// What a machine became last.
+    /// Returns the node ID most recently assigned to `machine`.
     pub fn newest(&self, machine: MachineId) -> Option<NodeId> {
         let nodes = self.0.lock();
         nodes.iter().rev().find(|(_, on)| **on == machine).map(|(node, _)| *node)
     }
 }
 
-/// What all machines of a run share.
+/// The network, checkers and configuration shared by all machines in a run.
 #[derive(Clone)]
 pub struct Environment {
     pub trace: Trace,
     pub raft_checker: RaftChecker,
     pub copy_checker: CopyChecker,
     pub network: SimNetwork,
-    /// The faults of `network`.
+    /// The fault model that controls message delivery on `network`.
     pub faulty_network: FaultyNetwork,
     pub node_locations: NodeLocations,
     pub timing: Timing,
@@ -87,7 +89,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// `random` decides the faults of the network.
+    /// Creates the environment for a run, using `random` to choose network faults.
     pub fn new(events: Events, random: Random, sharding: Sharding, settings: Settings) -> Self {
         let trace = Trace::new(events);
         let node_locations = NodeLocations::default();
@@ -109,34 +111,37 @@ impl Environment {
 /// The configuration of the nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Entries that are kept for followers that fall behind.
+    /// Number of Raft log entries retained for followers that fall behind.
     pub log_keep: u32,
-    /// Seconds between two reads of all records to look for corruption; 0 for never.
+    /// Interval in seconds between scrubs, which read all records to detect corruption. Zero
+    /// disables scrubbing.
     pub scrub_period: u64,
-    /// Whether the nodes are a replicated server.
+    /// Whether the nodes run in replicated-server mode.
     pub replicated: Switch,
-    /// What becomes of requests that another node has to answer.
+    /// Whether a node redirects or forwards requests that another node must serve.
     pub routing: Routing,
     /// What a node does about corruption that cannot be repaired.
     pub on_damage: OnCorruption,
-    /// After how many milliseconds of silence a node is taken for lost; 0 for never.
+    /// Milliseconds of silence after which a node is considered lost. Zero disables the timeout.
     pub lost_after: u64,
-    /// The number of zones, which the machines are in by turns; 0 for none.
+    /// Number of zones, to which machines are assigned round-robin. Zero means that no zones are
+    /// configured.
     pub zones: u64,
-    /// In bytes; `None` for tiny segments.
+    /// Size of a log segment in bytes, or `None` for the tiny segments used in tests.
     pub segment_size: Option<u64>,
-    /// Memory for records, in bytes; `None` for no limit.
+    /// Memory budget for records in bytes, or `None` for no limit.
     pub memory_budget: Option<u64>,
 }
 
 impl Settings {
-    /// Some settings.
+    /// Returns randomly chosen settings.
     pub fn any(random: &mut Random) -> Settings {
         let on_damage =
             *random.pick(&[OnCorruption::Stop, OnCorruption::Stop, OnCorruption::Replace]);
         Settings {
             log_keep: *random.pick(&[10, 100, 10_000]),
-            // A node that replaces itself has to find out that it should.
+            // A node can only replace itself after detecting corruption, so that mode always
+            // enables scrubbing.
             scrub_period: *random.pick(match on_damage {
                 OnCorruption::Stop => &[0, 1, 4],
                 OnCorruption::Replace => &[1, 1, 4],
@@ -151,7 +156,7 @@ impl Settings {
         }
     }
 
-    /// No background work.
+    /// Returns settings that disable background work such as scrubbing and replacing lost nodes.
     pub fn quiet() -> Settings {
         Settings {
             log_keep: Config::default().raft_log_keep,
@@ -182,20 +187,22 @@ impl Settings {
     }
 }
 
-/// A machine, whether its node runs or not.
+/// A simulated machine, which keeps its disk and clock across crashes and restarts of its node.
 pub struct Machine {
-    /// Which one it is.
+    /// The ID of this machine, which stays the same across restarts.
     pub id: MachineId,
-    /// The cluster version of the release that it starts next.
+    /// The newest cluster version supported by the release that the machine will run at its next
+    /// startup.
     pub release: ClusterVersion,
-    /// The timeouts with which it starts.
+    /// The timeouts that the node will use at its next startup.
     pub timing: Timing,
-    /// The settings with which it starts.
+    /// The settings that the node will use at its next startup.
     pub settings: Settings,
     environment: Environment,
     random: Random,
     disk: SimDisk,
-    /// What its clock showed when it was stopped, and how fast it runs.
+    /// The clock reading when the machine last stopped, and the clock rate in millionths of real
+    /// time.
     clock: (Duration, u32),
     pace: Pace,
     life: Life,
@@ -203,7 +210,8 @@ pub struct Machine {
 
 enum Life {
     Off,
-    /// Its store is being opened, or others are asked to replace it; or it founds a cluster.
+    /// The node is starting up: it is opening its store, asking its peers to replace it, or
+    /// bootstrapping a cluster.
     Starts(Starting),
     Runs(Process),
 }
@@ -214,34 +222,35 @@ struct Starting {
     task: JoinHandle<Result<SimServer, String>>,
 }
 
-/// A node that runs.
+/// The process of a running node.
 pub struct Process {
-    /// The machine as the runtime sees it, node and server.
+    /// Handles to the simulated host and to the server that runs on it.
     pub running: Running,
-    /// Its records.
+    /// The store that holds the node's records.
     pub store: KvStore,
     alive: Arc<AtomicBool>,
 }
 
-/// How far the wall clocks of machines that are right differ, in milliseconds.
+/// Maximum skew between the wall clocks of machines without a clock fault, in milliseconds.
 pub const MAX_SKEW: u64 = 600;
-/// Bytes that are looked through at once.
+/// Number of bytes verified in each scrub step.
 const AT_ONCE: u64 = 1 << 20;
-/// How long a start is waited for, before all else goes on.
+/// How long the simulation waits for a node to start before letting the startup finish in the
+/// background.
 const START: Duration = Duration::from_millis(100);
 
-/// Records with their deadlines, by key.
+/// Maps each key to its value and optional expiry deadline.
 pub type Records = BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMillis>)>;
 
-/// The directory of a node.
+/// The data directory of a node on its simulated disk.
 const HOME: &str = "/node";
 
-/// The same, as a path.
+/// Returns the path of a node's data directory on its simulated disk.
 pub fn data_dir() -> &'static Path {
     Path::new(HOME)
 }
 
-/// Where peers reach a machine.
+/// Returns the address at which peers reach `machine`.
 pub fn address(machine: MachineId) -> SocketAddr {
     let number = u8::try_from(machine.0).unwrap_or(u8::MAX);
     SocketAddr::new(IpAddr::from([10, 0, 0, number]), 7)
@@ -255,7 +264,7 @@ fn options(disk: &SimDisk, settings: Settings) -> Options {
 }
 
 impl Machine {
-    /// A machine with an empty disk, at this time of day.
+    /// Creates a machine with an empty disk, whose wall clock reads `now` plus a random skew.
     pub fn new(
         id: MachineId,
         now: UnixMillis,
@@ -280,7 +289,7 @@ impl Machine {
         }
     }
 
-    /// The node, if it runs.
+    /// Returns the node's process, or `None` if the machine is off or still starting.
     pub fn process(&self) -> Option<&Process> {
         match &self.life {
             Life::Runs(process) => Some(process),
@@ -288,35 +297,35 @@ impl Machine {
         }
     }
 
-    /// Whether its node is about to run.
+    /// Returns whether the machine's node is still starting up.
     pub fn is_starting(&self) -> bool {
         matches!(self.life, Life::Starts(_))
     }
 
-    /// Whether nothing runs on it.
+    /// Returns whether the machine's node is neither running nor starting.
     pub fn is_off(&self) -> bool {
         matches!(self.life, Life::Off)
     }
 
-    /// The group of a shard, if it is here and runs.
+    /// Returns the Raft group of `shard` if the node is running and hosts a replica of it.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
         self.process()?.running.group(shard)
     }
 
-    /// Which node it is, if it runs and has become one.
+    /// Returns the machine's node ID if it is running and has joined the cluster.
     pub fn joined(&self) -> Option<NodeId> {
         self.process()?.running.server.id()
     }
 
-    /// Whether it leads one of these shards, ready to serve.
+    /// Returns whether this machine leads any of `shards` and is ready to serve it.
     pub fn leads_any(&self, shards: &[ShardId]) -> bool {
         shards.iter().any(|shard| self.group(*shard).is_some_and(|group| group.is_leader()))
     }
 
-    /// All its records that have not expired by then, by shard.
+    /// Returns the machine's records that are still unexpired at time `by`, grouped by shard.
     ///
     /// # Errors
-    /// If they cannot be read, or it does not run.
+    /// Fails if the node is not running or the records cannot be read.
     pub fn records(&self, by: UnixMillis) -> Result<BTreeMap<ShardId, Records>, String> {
         let process = self.process().ok_or_else(|| format!("machine {} is down", self.id))?;
         let mut records: BTreeMap<ShardId, Records> = BTreeMap::new();
@@ -329,7 +338,8 @@ impl Machine {
                 if entry.key == aryavarth_replication::split::horizon_key(shard) {
                     continue;
                 }
-                // The stored deadline. As a time of day, it depends on the clock of each node.
+                // Convert back to the stored deadline, because its wall-clock form depends on each
+                // node's clock.
                 let stored = entry.expires_at.map(|at| process.store.clock().at_time_of_day(at));
                 let value = (entry.value, stored);
                 records.entry(shard).or_default().insert(entry.key, value);
@@ -338,10 +348,11 @@ impl Machine {
         Ok(records)
     }
 
-    /// The key of an element whose collection has no root.
+    /// Returns the key of an orphaned element, whose collection has no root record, if there is
+    /// one.
     ///
     /// # Errors
-    /// If the records cannot be read, or the node does not run.
+    /// Fails if the node is not running or the records cannot be read.
     pub fn element_without_root(&self) -> Result<Option<Vec<u8>>, String> {
         let process = self.process().ok_or_else(|| format!("machine {} is down", self.id))?;
         let elements = process.store.keyspace(ELEMENTS.name, Keyspace::ordered());
@@ -360,7 +371,7 @@ impl Machine {
         Ok(None)
     }
 
-    /// Whether anything is corrupt that its store needs, now or at its next start.
+    /// Returns whether any data that the store needs, now or at its next startup, is corrupt.
     pub fn is_corrupt(&self) -> bool {
         let Some(process) = self.process() else { return true };
         let look = || -> aryavarth::Result<bool> {
@@ -378,12 +389,12 @@ impl Machine {
         process.running.host.enter(look).unwrap_or(true)
     }
 
-    /// Its disk.
+    /// Returns the machine's simulated disk.
     pub fn disk(&self) -> &SimDisk {
         &self.disk
     }
 
-    /// Lets its clock run at another rate, in millionths.
+    /// Sets the rate of the machine's clock in millionths, where 1,000,000 is normal speed.
     pub fn set_rate(&mut self, rate: u32) {
         self.clock.1 = rate;
         if let Some(process) = self.process()
@@ -393,7 +404,7 @@ impl Machine {
         }
     }
 
-    /// Sets how long its disk takes.
+    /// Sets the latency of the machine's disk.
     pub fn set_pace(&mut self, pace: Pace) {
         self.pace = pace.clone();
         if let Some(process) = self.process() {
@@ -401,35 +412,36 @@ impl Machine {
         }
     }
 
-    /// Makes each effect that its present process applies take this long.
+    /// Sets how long the current process takes to apply each write in a log entry.
     pub fn set_effect_time(&self, time: Duration) {
         if let Some(process) = self.process() {
             process.running.host.set_effect_time(time);
         }
     }
 
-    /// Makes one activity of its process hang. `None` lets it continue.
+    /// Makes one activity of the node's process hang, or lets it continue if `activity` is `None`.
     pub fn freeze(&self, activity: Option<aryavarth_replication::Activity>) {
         if let Some(process) = self.process() {
             process.running.host.freeze(activity);
         }
     }
 
-    /// Suspends it.
+    /// Suspends the node's process, if it is running.
     pub fn pause(&self) {
         if let Some(process) = self.process() {
             process.running.host.pause();
         }
     }
 
-    /// Resumes it.
+    /// Resumes the node's process after `pause`.
     pub fn resume(&self) {
         if let Some(process) = self.process() {
             process.running.host.resume(self.clock.1);
         }
     }
 
-    /// Crashes it, also while it starts. `plan` decides what remains on the disk.
+    /// Crashes the machine, even if it is still starting up. `plan` determines which writes survive
+    /// on disk.
     pub async fn crash(&mut self, plan: CrashPlan) {
         let (host, alive, rest) = match std::mem::replace(&mut self.life, Life::Off) {
             Life::Off => return,
@@ -449,29 +461,30 @@ impl Machine {
         self.environment.network.close(&address(self.id).to_string());
         host.kill();
         drop(rest);
-        // The tasks are dropped when their turn comes.
+        // Yield to the runtime, which only drops the killed tasks when they are next scheduled.
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Gives it an empty disk. It must be off.
+    /// Replaces the disk with an empty one. The machine must be off.
     pub fn wipe(&mut self) {
         let wall = Disk::wall_clock(&self.disk);
         self.disk = SimDisk::with_seed(self.random.u64());
         self.disk.set_wall_clock(wall);
     }
 
-    /// Replaces its disk by an earlier image. It must be off.
+    /// Replaces the disk with an earlier image. The machine must be off.
     pub fn roll_back(&mut self, image: SimDisk) {
         image.set_wall_clock(Disk::wall_clock(&self.disk));
         self.disk = image;
     }
 
-    /// Starts the node on what is on the disk. It may be under way still when this returns.
+    /// Starts the node from the current contents of the disk. Startup may still be in progress when
+    /// this returns.
     ///
     /// # Errors
-    /// What it says, if it does not start.
+    /// Returns the node's error message if it fails to start.
     pub async fn start(&mut self, start: Start) -> Result<(), String> {
         if !self.is_off() {
             return Ok(());
@@ -498,10 +511,10 @@ impl Machine {
         }
     }
 
-    /// Takes note of a start that has ended meanwhile; says whether it has.
+    /// Collects the result of a background startup if it has finished, and returns whether it had.
     ///
     /// # Errors
-    /// What it says, if it does not start.
+    /// Returns the node's error message if it failed to start.
     pub async fn finish_start(&mut self) -> Result<bool, String> {
         match std::mem::replace(&mut self.life, Life::Off) {
             Life::Starts(mut starting) if starting.task.is_finished() => {
@@ -531,7 +544,7 @@ impl Machine {
                 Ok(())
             }
             Err(error) => {
-                // A process that does not start ends.
+                // A process exits if its startup fails.
                 self.life = Life::Starts(starting);
                 self.crash(CrashPlan::KillProcess).await;
                 Err(error)

@@ -1,4 +1,4 @@
-//! Whole nodes in one process, under one seed.
+//! Simulates a cluster of complete nodes in one process, driven by a single seed.
 //!
 //! ```text
 //!  seed ─▶ World ─▶ machines: disk · clock · node, server ◀─▶ FaultyNetwork: delays, losses, partitions
@@ -9,29 +9,30 @@
 //!            └─▶ nemesis: crashes, pauses, partitions, clocks, full and corrupt disks, purges, moves
 //! ```
 //!
-//! Everything runs on one thread with tokio's paused clock, so a seed determines all events. The
-//! hash of the [trace](Outcome::trace) shows that. See `docs/decisions/testing.md`.
+//! Everything runs on one thread with Tokio's paused clock, so the seed determines every event.
+//! Comparing the [trace hash](Outcome::trace) of two runs verifies this. See
+//! `docs/decisions/testing.md`.
 //!
 //! | file | content |
 //! |---|---|
-//! | `world.rs` | one run: founds a cluster, injects faults, heals, checks |
-//! | `cluster.rs`, `placement.rs` | the machines of a run; where replicas and leaders are, and should be |
-//! | `machine.rs`, `clients.rs` | a machine with its node; clients |
-//! | `client_protocol.rs`, `expiry.rs`, `history.rs` | requests and replies; keys that expire; what clients saw |
-//! | `collections.rs`, `queues.rs`, `streams.rs` | clients of large collections, and what must hold for them |
-//! | `transactions.rs` | clients of transactions over several keys, and their check |
-//! | `stream_history.rs` | what clients saw of streams |
-//! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs`, `recovery.rs` | faults, and their ends |
-//! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
-//! | `raft_checker.rs`, `watched_store.rs` | checks what the groups do to their logs |
-//! | `copy_checker.rs` | checks that no copy is dropped that its shard needs |
-//! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
-//! | `failover.rs` | if the status is `ok` with slow followers, a failure stops writes only briefly |
-//! | `second_fault.rs` | a node is down for long while another one is replaced |
-//! | `repair.rs` | corrupt and wrong records on all replicas are repaired, despite a second fault |
+//! | `world.rs` | one run: bootstraps a cluster, injects faults, heals it and checks the result |
+//! | `cluster.rs`, `placement.rs` | the machines of a run, and the actual and desired placement of replicas and leaders |
+//! | `machine.rs`, `clients.rs` | simulated machines and clients |
+//! | `client_protocol.rs`, `expiry.rs`, `history.rs` | requests and replies, expiring keys, and the history that clients observed |
+//! | `collections.rs`, `queues.rs`, `streams.rs` | workloads and invariants for large collections |
+//! | `transactions.rs` | the workload and checks for multi-key transactions |
+//! | `stream_history.rs` | the history that clients observed on streams |
+//! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs`, `recovery.rs` | injecting and healing faults |
+//! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts, node replacement, compaction and checkpoints |
+//! | `raft_checker.rs`, `watched_store.rs` | checks on the log operations of Raft groups |
+//! | `copy_checker.rs` | checks that a replica is never dropped while its shard needs it |
+//! | `final_checks.rs`, `judge.rs` | the invariants after healing, and the client that verifies them |
+//! | `failover.rs` | checks that a failure interrupts writes only briefly if the status is `ok`, even with slow followers |
+//! | `second_fault.rs` | a long outage of one node while another is being replaced |
+//! | `repair.rs` | checks that corrupt and wrong records on all replicas are repaired despite a second fault |
 //! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
-//! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
-//! | `trace.rs` | hash of all events |
+//! | `scripted_cluster.rs` | a fault-free cluster for golden scripts |
+//! | `trace.rs` | the hash of all events |
 
 mod background_work;
 mod client_protocol;
@@ -80,32 +81,34 @@ pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
 pub use trace::Events;
 use world::World;
 
-/// The result of a seed.
+/// The result of running the simulation with one seed.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub seed: u64,
-    /// A hash of all events.
+    /// A hash of all events in the run, which is identical for every run of the same seed.
     pub trace: u64,
     /// The number of events.
     pub events: u64,
-    /// Committed entries of all shards.
+    /// The total number of log entries committed across all shards.
     pub committed: u64,
-    /// Terms with a leader, of all shards.
+    /// The total number of Raft terms that had a leader, across all shards.
     pub leaders: u64,
-    /// Client requests, and how many were answered.
+    /// The number of client requests, and the number of those that received a reply.
     pub calls: (usize, usize),
-    /// The first violated guarantee.
+    /// A description of the first violated guarantee, or `None` if the run passed.
     pub violation: Option<String>,
 }
 
 thread_local! {
-    /// The panics of the simulation that this thread runs.
+    /// The panic messages collected from the simulation running on this thread.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-    /// The first panic in a task of a scripted cluster. Other panics reach the test by themselves.
+    /// The first panic in a background task of a scripted cluster. Panics outside tasks propagate
+    /// to the test normally.
     static TASK_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Records panics in simulations, also those in tasks, which the runtime would swallow.
+/// Installs a hook that records panics during simulations, including those in tasks, which the
+/// runtime would swallow.
 fn watch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -120,7 +123,8 @@ fn watch_panics() {
                 };
                 let trace = std::backtrace::Backtrace::capture();
                 let message = format!("{panic}\n{trace}");
-                // A panic during the unwinding of another one ends the process, so both are printed.
+                // Print both messages now, because a panic while another is unwinding aborts the
+                // process.
                 if let Some(first) = panics.first() {
                     eprintln!("{first}\n{message}");
                 }
@@ -135,24 +139,25 @@ fn caught<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     panic::catch_unwind(AssertUnwindSafe(act)).map_err(|_| "a panic".into())
 }
 
-/// A runtime with one thread, whose clock advances only while all tasks wait.
+/// Builds a single-threaded runtime whose clock advances only when all tasks are waiting.
 fn paused_runtime() -> Runtime {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime without I/O can be created")
 }
 
-/// Runs a seed, with a planted bug if given.
+/// Runs the simulation for one seed, optionally with a planted bug.
 ///
 /// # Panics
-/// If the runtime cannot be created.
+/// Panics if the runtime cannot be created.
 pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
     simulate(seed, bug, || World::new(seed, events), async |world| world.run().await)
 }
 
-/// Grows a cluster to `nodes`, takes a zone away and shrinks it. Reports the end of each phase.
+/// Simulates a cluster that grows to `nodes` nodes, loses a zone and shrinks again. Calls `report`
+/// at the end of each phase.
 ///
 /// # Panics
-/// If the runtime cannot be created.
+/// Panics if the runtime cannot be created.
 pub fn run_large(seed: u64, nodes: u8, events: Events, report: impl FnMut(Phase)) -> Outcome {
     let scale = async |world: &mut World| world.scale(nodes.into(), report).await;
     simulate(seed, None, || World::large(seed, events), scale)
@@ -167,7 +172,7 @@ fn simulate(
     watch_panics();
     PANICS.set(Some(Vec::new()));
     plant(bug);
-    // The generator of this thread, with which servers choose keys to evict and random elements.
+    // Seed the thread-local generator, which servers use to pick keys to evict and random elements.
     fastrand::seed(seed);
     let runtime = paused_runtime();
     let mut world = runtime.block_on(async { create() });

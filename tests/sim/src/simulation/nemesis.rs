@@ -1,4 +1,4 @@
-//! Injects faults, and schedules their ends.
+//! Injects random faults into the cluster and schedules the recovery from each one.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,8 @@ use super::operator::Operator;
 use super::recovery::{Recovery, crash_randomly};
 use super::supervisor::Supervisor;
 
-/// Rates of clocks, in millionths. They differ by less than the lease allows for.
+/// The slowest and fastest clock rates, in millionths. The drift between them is within what leader
+/// leases tolerate.
 const SLOWEST: u64 = 953_000;
 const FASTEST: u64 = 1_047_000;
 
@@ -69,11 +70,11 @@ const FAULTS: [(FaultKind, u64); 19] = [
     (FaultKind::CorruptDisk, 3),
 ];
 
-/// Frequency of corrupt disks if nodes replace themselves.
+/// Relative frequency of disk corruption in clusters whose nodes replace themselves automatically.
 const OFTEN: u64 = 10;
 
 pub struct Nemesis {
-    /// `FAULTS`, with the frequencies for this cluster.
+    /// A copy of `FAULTS` with the frequencies adjusted for this cluster's configuration.
     faults: [(FaultKind, u64); FAULTS.len()],
     /// The maximum time between two faults, in milliseconds.
     between: u64,
@@ -84,7 +85,8 @@ impl Nemesis {
     /// Makes the network unreliable, and schedules the first fault.
     pub fn begin(cluster: &mut Cluster) -> Nemesis {
         let faults = FAULTS.map(|(fault_kind, weight)| match fault_kind {
-            // Nodes that replace themselves need no operator.
+            // Corrupt disks more often if nodes replace themselves, because recovery then needs no
+            // operator.
             FaultKind::CorruptDisk if cluster.replaces_itself() => (fault_kind, OFTEN),
             FaultKind::Stall if !cluster.has_stalls => (fault_kind, 0),
             _ => (fault_kind, weight),
@@ -148,7 +150,7 @@ fn running(cluster: &Cluster) -> Vec<MachineId> {
     running.map(|machine| machine.id).collect()
 }
 
-/// A running node, preferably a leader.
+/// Picks a random running machine as the target of a fault, preferring leaders.
 fn victim(cluster: &mut Cluster) -> Option<MachineId> {
     let running = running(cluster);
     let leads = |id: &MachineId| cluster.machines[id].leads_any(&cluster.shards);
@@ -160,13 +162,14 @@ fn victim(cluster: &mut Cluster) -> Option<MachineId> {
 async fn crash_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     crash_randomly(cluster, victim).await;
-    // Long enough to count as lost, if nodes are replaced.
+    // If lost nodes are replaced automatically, allow outages long enough for the node to be
+    // declared lost.
     let longest = if cluster.takes_for_lost() { 8_000 } else { 2_500 };
     let off = cluster.random.millis(10..=longest);
     supervisor.recover_in(off, Recovery::Start(victim));
 }
 
-/// All machines lose their power at once.
+/// Cuts the power to all machines simultaneously.
 async fn cut_power(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     for victim in running(cluster) {
         crash_randomly(cluster, victim).await;
@@ -200,25 +203,25 @@ fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     };
     let shuffled = cluster.random.choose(all.len(), &all);
     let cut = match cluster.random.below(5) {
-        // Two sides.
+        // Split the cluster into two halves that cannot reach each other.
         0 | 1 => {
             let (some, others) = shuffled.split_at(all.len() / 2);
             between(some, others)
         }
-        // One node cannot receive, or cannot send.
+        // Isolate one node in one direction, so that it either cannot receive or cannot send.
         2 => {
             let Some(victim) = victim(cluster) else { return };
             let deaf = cluster.random.chance(500);
             let others = all.iter().filter(|other| **other != victim);
             others.map(|o| if deaf { (*o, victim) } else { (victim, *o) }).collect()
         }
-        // Two sides, and one node that both reach.
+        // Split the cluster into two halves, bridged by one node that both can reach.
         3 => {
             let rest = &shuffled[1..];
             let (some, others) = rest.split_at(rest.len() / 2);
             between(some, others)
         }
-        // Some pairs, in one direction.
+        // Cut a random set of one-way links.
         _ => {
             let pairs: Vec<_> = all
                 .iter()
@@ -241,7 +244,7 @@ fn narrow_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     supervisor.recover_in(span, Recovery::HealNetwork);
 }
 
-/// Makes the links from and to a machine narrow, and all others sound.
+/// Throttles the bandwidth of all links to and from `machine`, and heals all other links.
 pub(super) fn narrow_links(cluster: &mut Cluster, machine: MachineId) {
     let fault = LinkFault::Narrow(*cluster.random.pick(&[8_000, 32_000]));
     let links = cluster.machines.keys().flat_map(|other| [(machine, *other), (*other, machine)]);
@@ -258,7 +261,7 @@ fn change_clock(cluster: &mut Cluster) {
 
 async fn change_wall_clock(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
-    // At most a minority may be wrong at a time.
+    // Only a minority of the nodes may have a wrong wall clock at any time.
     cluster.wrong_clocks.insert(victim);
     if 2 * cluster.wrong_clocks.len() >= cluster.members.len() {
         cluster.wrong_clocks.remove(&victim);
@@ -270,7 +273,7 @@ async fn change_wall_clock(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let moved = if cluster.random.chance(500) { now + span } else { now.saturating_sub(span) };
     cluster.machines[&victim].disk().set_wall_clock(UnixMillis(moved));
     if cluster.random.chance(500) {
-        // Only a process that starts asks for the time of day.
+        // Restart the node, because a process only reads the wall clock at startup.
         crash_randomly(cluster, victim).await;
         supervisor.start(cluster, victim).await;
     }
@@ -291,7 +294,7 @@ fn slow_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
 fn fill_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     let span = cluster.random.millis(200..=3_000);
-    // Equal disks are full at the same time.
+    // Sometimes fill every disk, because disks of equal size tend to fill up at the same time.
     let all = span.as_millis().is_multiple_of(3);
     let full: Vec<MachineId> =
         cluster.machines.keys().copied().filter(|id| all || *id == victim).collect();
@@ -318,7 +321,7 @@ fn purge(cluster: &mut Cluster) {
         let Some(group) = machine.group(*shard) else { continue };
         let applied = group.applied().map_or(0, |applied| applied.index.0);
         process.running.host.spawn(async move {
-            // It may have stopped.
+            // Ignore errors, because the Raft group may have stopped.
             let _ = group.purge(EntryIndex(applied.saturating_sub(kept))).await;
         });
     }
@@ -348,12 +351,12 @@ fn transfer(cluster: &mut Cluster) {
     }
     let to = *cluster.random.pick(&others);
     process.running.host.spawn(async move {
-        // It may not win the election.
+        // Ignore errors, because the target may not win the election.
         let _ = group.transfer(to).await;
     });
 }
 
-/// A node transfers its leaderships, and restarts.
+/// Makes a random node transfer leadership of its shards and then restart.
 fn stop_gracefully(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     let Some(process) = cluster.machines[&victim].process() else { return };

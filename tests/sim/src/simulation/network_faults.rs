@@ -16,22 +16,22 @@ use super::trace::Trace;
 /// How reliable the network is. Rates are per thousand messages.
 #[derive(Clone, Debug)]
 pub struct NetworkQuality {
-    /// Lost messages.
+    /// Number of messages per thousand that are dropped.
     pub lost: u64,
-    /// Messages whose connection breaks.
+    /// Number of messages per thousand whose connection breaks.
     pub broken: u64,
-    /// Messages that arrive twice.
+    /// Number of messages per thousand that are delivered twice.
     pub doubled: u64,
-    /// Messages with a long delay.
+    /// Number of messages per thousand that suffer an additional long delay.
     pub late: u64,
-    /// Maximum normal delay in milliseconds.
+    /// Maximum latency of an ordinary message, in milliseconds.
     pub delay: u64,
-    /// Maximum long delay in milliseconds.
+    /// Maximum additional delay of a late message, in milliseconds.
     pub long_delay: u64,
 }
 
 impl NetworkQuality {
-    /// No losses, and short delays.
+    /// Returns the quality of a healthy network, with low latency and no message loss.
     pub fn fair() -> NetworkQuality {
         NetworkQuality { lost: 0, broken: 0, doubled: 0, late: 0, delay: 2, long_delay: 0 }
     }
@@ -48,23 +48,24 @@ impl NetworkQuality {
     }
 }
 
-/// A lasting fault of one direction between two machines.
+/// A persistent fault on the one-way link from one machine to another.
 #[derive(Clone, Copy, Debug)]
 pub enum LinkFault {
-    /// No message arrives.
+    /// The link drops every message.
     Cut,
-    /// Each message takes so much longer.
+    /// The link adds this much latency to every message.
     Delay(Duration),
-    /// Messages of more bytes are lost.
+    /// The link drops messages that are larger than this many bytes.
     MaxBytes(usize),
-    /// Each connection carries so many bytes a second. A message waits for those before it.
+    /// Each connection is limited to this many bytes per second, and messages queue behind earlier
+    /// ones.
     Narrow(u32),
 }
 
-/// Faults by sender and receiver.
+/// The active link faults, keyed by sending and receiving machine.
 pub type LinkFaults = BTreeMap<(MachineId, MachineId), LinkFault>;
 
-/// Clones share it.
+/// A network model that delays, drops and duplicates messages. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct FaultyNetwork(Arc<Mutex<State>>, Trace);
 
@@ -78,7 +79,7 @@ struct State {
 }
 
 impl FaultyNetwork {
-    /// The air with these random numbers.
+    /// Creates an initially healthy network that draws its delays and faults from `random`.
     pub fn new(random: Random, trace: Trace, node_locations: NodeLocations) -> FaultyNetwork {
         let quality = NetworkQuality::fair();
         let faults = BTreeMap::new();
@@ -97,13 +98,13 @@ impl FaultyNetwork {
         self.state().quality = quality;
     }
 
-    /// Blocks messages in these directions, and no others.
+    /// Cuts the given one-way links and heals all others.
     pub fn cut(&self, cut: BTreeSet<(MachineId, MachineId)>) {
         self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
     }
 
-    /// Replaces all faults of links. A link that is no longer narrow has no queue: the messages that were
-    /// in it arrive late, as those of a broken connection.
+    /// Replaces the set of link faults. When a link stops being throttled, new messages bypass its
+    /// queue, and the messages already queued arrive late, like those of a broken connection.
     pub fn set_faults(&self, faults: LinkFaults) {
         let mut state = self.state();
         let State { last, node_locations, faults: before, .. } = &mut *state;
@@ -142,7 +143,8 @@ impl State {
         journey
     }
 
-    /// Messages on the same connection arrive in order.
+    /// Returns the delay of `message`, chosen so that messages on the same connection arrive in
+    /// order.
     fn in_order(&mut self, message: &SimMessage) -> Duration {
         let now = Instant::now();
         let mut arrival = now + self.journey();

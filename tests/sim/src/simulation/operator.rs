@@ -1,4 +1,4 @@
-//! An operator who replaces a node by a new one while faults occur.
+//! A simulated operator who replaces a node with a new one while faults are being injected.
 //!
 //! ```text
 //!  a new machine joins ─▶ `cluster remove`, sent to any node until accepted ─▶ the old node has no replicas
@@ -21,11 +21,11 @@ use super::machine::{MachineId, address};
 use super::supervisor::Supervisor;
 use super::trace::Trace;
 
-/// How long one answer may take.
+/// How long the operator waits for the reply to one admin request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The replacement of a machine.
+/// An in-progress replacement of the machine `from` with the machine `to`.
 #[derive(Clone)]
 struct Replacement {
     from: MachineId,
@@ -34,12 +34,13 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// Goes on until it is done, whatever happens meanwhile.
+    /// Keeps requesting the removal of the old node, regardless of faults, until the replacement is
+    /// complete.
     async fn run(self, directory: Directory, trace: Trace) {
         while !self.is_done(&directory) {
             for machine in directory.machines() {
                 let Some(running) = directory.get(machine) else { continue };
-                // Whatever is refused is asked again.
+                // If this node rejects the request, retry it on the next one.
                 if self.ask(running, &directory).await {
                     break;
                 }
@@ -75,7 +76,7 @@ impl Replacement {
 }
 
 pub struct Operator {
-    /// The highest number of a machine so far.
+    /// The highest machine ID assigned so far.
     newest: u64,
     replacing: Vec<Replacement>,
 }
@@ -85,15 +86,16 @@ impl Operator {
         Operator { newest: cluster.members.len() as u64, replacing: Vec::new() }
     }
 
-    /// Begins to replace a machine by a new one, unless that is under way.
+    /// Starts replacing one of the machines with a new one, unless a replacement is already in
+    /// progress.
     pub async fn replace(&mut self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
         if self.is_replacing() {
             return;
         }
         let leaves = |id: &MachineId| match cluster.corrupt.contains_key(id) {
-            // A node with a corrupt store may join again by itself.
+            // Skip a node with a corrupt store if it is configured to rejoin automatically.
             true => !cluster.replaces_itself(),
-            // One that is not in the cluster yet cannot leave it.
+            // A machine that has not joined the cluster yet cannot be removed from it.
             false => cluster.machines[id].joined().is_some() || !cluster.takes_for_lost(),
         };
         let mut members: Vec<MachineId> = cluster.members.iter().copied().filter(leaves).collect();
@@ -110,7 +112,7 @@ impl Operator {
         !self.replacing.is_empty()
     }
 
-    /// Begins to replace this machine by a new one.
+    /// Starts replacing the machine `from` with a new one.
     pub async fn replace_machine(
         &mut self,
         cluster: &mut Cluster,
@@ -139,7 +141,7 @@ impl Operator {
         }
     }
 
-    /// Waits until all replacements that have begun are done.
+    /// Waits until all replacements in progress have completed.
     pub async fn end_replacements(
         &mut self,
         cluster: &mut Cluster,
@@ -162,13 +164,14 @@ impl Operator {
     }
 }
 
-/// The nodes that a machine is, or was.
+/// Returns the nodes in `topology` that run, or used to run, on `machine`.
 fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &Node> {
     let address = address(machine).to_string();
     topology.nodes().filter(move |node| node.peer.to_string() == address)
 }
 
-/// Whether a removed node stands only where no other node could take its place.
+/// Returns whether the removed node `gone` remains a member only of groups in which no other node
+/// could replace it.
 pub fn holds_places_only(topology: &Topology, gone: NodeId) -> bool {
     let active = topology.nodes_in(NodeState::Active);
     topology.groups_of(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {

@@ -1,4 +1,5 @@
-//! Where the replicas and leaders of the shards are, and what differs from where they should be.
+//! Inspects the placement of shard replicas and leaders, and reports how it differs from the
+//! desired placement.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::machine::MachineId;
 const ELECTIONS: u32 = 12;
 
 impl Cluster {
-    /// A group that is on too few nodes.
+    /// Describes a Raft group that has fewer voters than the replication factor, if there is one.
     pub fn without_copies(&self) -> Option<String> {
         let copies = usize::from(self.factor.get());
         let newest = self.directory.newest();
@@ -22,13 +23,15 @@ impl Cluster {
         alone.map(|(shard, group)| format!("shard {shard} is on {:?} only", group.voters))
     }
 
-    /// What differs from the wanted placement.
+    /// Describes the first difference from the desired placement, or returns `None` if the cluster
+    /// has converged.
     pub fn unfinished(&self) -> Option<String> {
         let Some(topology) = self.directory.newest() else {
             return Some("no node knows the cluster".to_owned());
         };
         let active = topology.nodes_in(NodeState::Active);
-        // Of these only the places may be left, as long as no other node could take them.
+        // Removed nodes may remain in a group only as placeholders, while no other node could
+        // replace them.
         let gone = topology.nodes_in(NodeState::Gone);
         let members = self.members.iter().map(|id| (*id, self.machines[id].joined()));
         let members: Vec<(MachineId, Option<NodeId>)> = members.collect();
@@ -67,23 +70,25 @@ impl Cluster {
         None
     }
 
-    /// The shards there are, as far as anybody knows.
+    /// Returns the shard map from the newest topology known to any node.
     fn map(&self) -> ShardMap {
         let newest = self.directory.newest();
         newest.map_or_else(|| self.environment.sharding.first(), |topology| topology.shards())
     }
 
-    /// All Raft groups, likewise.
+    /// Returns all Raft groups in the newest topology known to any node.
     pub fn groups(&self) -> Vec<ShardId> {
         self.map().groups().collect()
     }
 
-    /// The shard that has what is to be a shard's own, if it is not there yet.
+    /// Returns `shard` if it already exists, or else the shard that holds its slots until it is
+    /// split off.
     pub fn carrier(&self, shard: ShardId) -> ShardId {
         self.map().shards().rfind(|open| *open <= shard).unwrap_or(shard)
     }
 
-    /// The state of the groups, as reported by their leaders.
+    /// Formats the status of every Raft group, as reported by its leader, for use in failure
+    /// messages.
     pub fn standing(&self) -> String {
         let groups = self.machines.values().flat_map(|machine| {
             self.groups().into_iter().filter_map(|shard| Some((machine.id, machine.group(shard)?)))
@@ -95,7 +100,7 @@ impl Cluster {
         answered.chain(newest.map(|topology| format!("\n    the topology: {topology:?}"))).collect()
     }
 
-    /// Waits until each shard has a leader that serves.
+    /// Waits until every shard has a leader that is ready to serve requests.
     pub async fn await_leaders(&self, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
         for shard in self.groups() {
@@ -109,7 +114,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// How long a healthy cluster has to serve again.
+    /// Returns the time that a healthy cluster is allowed for electing leaders and becoming
+    /// available again.
     pub fn elections(&self) -> Duration {
         Duration::from_millis(self.environment.timing.election_max) * ELECTIONS
     }

@@ -1,4 +1,4 @@
-//! Lists that clients use as queues, and the checks of their order and completeness.
+//! A workload that uses lists as queues and checks that no item is lost, duplicated or reordered.
 //!
 //! ```text
 //!  RPUSH q 7:0 7:1 … 7:31     all items of a push, or none
@@ -7,7 +7,8 @@
 //!  at the end: LRANGE q 0 -1  all other items, except those that pops without an answer may have taken
 //! ```
 //!
-//! A queue with the items of two pushes is a large list. When it was empty, it begins as a small one.
+//! The items are sized so that a queue starts in the small list encoding and switches to the large
+//! one once it holds two pushes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,21 +27,21 @@ use super::clients::{ATTEMPTS, Client, TIMEOUT};
 use super::judge::Judge;
 use super::machine::MachineId;
 
-/// Number of items of a push.
+/// Number of items appended by each push.
 const ITEMS: u64 = 32;
-/// Length of the text in each item.
+/// Length of the padding in each item, in bytes.
 const TEXT_LENGTH: usize = 130;
 
-/// An item: the number of its push, and its place in the push.
+/// Identifies a queue item by the sequence number of its push and its position within that push.
 type Item = (u64, u64);
 
-/// All queues of a run. Clones share them.
+/// The recorded history of all queues in a run. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Queues(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of the last push.
+    /// The sequence number of the most recent push.
     newest: u64,
     queues: BTreeMap<ShardId, Queue>,
 }
@@ -48,13 +49,13 @@ struct State {
 /// The pushes and pops of a queue, as clients saw them. Times are in microseconds.
 #[derive(Debug, Default)]
 struct Queue {
-    /// When a push began, and when it was answered; `None` if it was not.
+    /// The start and reply timestamps of each push. The latter is `None` if no reply arrived.
     pushed: BTreeMap<u64, (u64, Option<u64>)>,
-    /// When the pop of an item began, and when it was answered.
+    /// The start and reply timestamps of the pop that returned each item.
     popped: BTreeMap<Item, (u64, u64)>,
-    /// Number of items that pops without an answer may have taken.
+    /// Upper bound on the number of items removed by pops whose reply never arrived.
     unanswered: usize,
-    /// Items that came twice.
+    /// Items that were popped more than once.
     repeated: BTreeSet<Item>,
 }
 
@@ -79,7 +80,7 @@ impl Queues {
         change(self.0.lock().queues.entry(shard).or_default());
     }
 
-    /// Checks the queue of a shard after the last request.
+    /// Checks the final contents of a shard's queue against the recorded pushes and pops.
     pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
         let key = key(judge.cluster.environment.sharding.most(), shard);
         let reads = vec![command(&[b"LLEN", &key]), command(&[b"LRANGE", &key, b"0", b"-1"])];
@@ -129,8 +130,8 @@ impl Queue {
         self.check_order(left)
     }
 
-    /// Checks that items came in the order in which they were pushed. Those that are left count as
-    /// popped in the end, one after the other.
+    /// Checks that items were popped in the order in which they were pushed. Items still in the
+    /// queue are treated as if they were popped one by one at the end of the run.
     fn check_order(&self, left: &[Item]) -> Result<(), String> {
         let after = |place: usize| u64::MAX - (left.len() - place) as u64;
         let ends =
@@ -148,7 +149,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether an item was certainly pushed before another one.
+    /// Returns whether the first item was definitely pushed before the second.
     fn is_before(&self, (push, place): Item, (other, other_place): Item) -> bool {
         if push == other {
             return place < other_place;
@@ -168,12 +169,12 @@ impl Queue {
 /// A request to a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
-    /// With the number of the push.
+    /// Pushes a batch of items tagged with this sequence number.
     Push(u64),
     Pop,
-    /// Waits for an item.
+    /// Pops one item with `BLPOP`, blocking for at most this long.
     AwaitOne(Duration),
-    /// Waits for items, and takes as many as a push has.
+    /// Pops up to one push's worth of items with `BLMPOP`, blocking for at most this long.
     AwaitMany(Duration),
 }
 
@@ -203,7 +204,7 @@ impl Action {
         }
     }
 
-    /// How long the server may wait before it answers.
+    /// Returns how long the request may block on the server.
     fn wait(self) -> Duration {
         match self {
             Action::Push(_) | Action::Pop => Duration::ZERO,
@@ -211,7 +212,7 @@ impl Action {
         }
     }
 
-    /// The largest number of items that the request takes.
+    /// Returns the maximum number of items that the request can pop.
     fn most(self) -> usize {
         match self {
             Action::Push(_) => 0,
@@ -233,7 +234,8 @@ fn decode_all(items: &[Reply]) -> Option<Vec<Item>> {
     items.iter().map(decode).collect()
 }
 
-/// The items in the reply to a pop. Commands that wait also return the key.
+/// Extracts the items from the reply to a pop, skipping the key name that blocking commands
+/// include.
 fn popped(reply: &Reply) -> Option<Vec<Item>> {
     match reply {
         Reply::Null => Some(Vec::new()),
@@ -247,7 +249,8 @@ fn popped(reply: &Reply) -> Option<Vec<Item>> {
 }
 
 impl Client {
-    /// Pushes to the queue of a shard, or pops from it. Returns the next machine to ask.
+    /// Pushes to or pops from the queue of `shard`. Returns the machine to send the next request
+    /// to.
     pub(super) async fn use_queue(
         &mut self,
         shard: ShardId,
@@ -297,8 +300,8 @@ impl Client {
         hint
     }
 
-    /// Sends commands to a collection, and returns the reply to the last one. The server may wait
-    /// before it answers.
+    /// Sends collection commands to `machine` and returns the reply to the last one. `wait` is how
+    /// long the server may block before replying.
     pub(super) async fn send(
         &mut self,
         machine: MachineId,

@@ -1,4 +1,7 @@
-//! Checks Raft's guarantees from outside, at every step.
+//! Checks Raft's safety guarantees at every step by observing the replicas from outside.
+//!
+//! A safety bug may never become visible to a client, so each node's store reports every append,
+//! vote, commit and sync to this checker. From those reports it maintains the following model:
 //!
 //! ```text
 //!  replica    live     its log now                      ─┐
@@ -9,17 +12,16 @@
 //!             leaders  term ─▶ node
 //! ```
 //!
-//! An entry is *chosen* when a replica first treats it as committed. At that moment a majority of
-//! the voters must have it on their disks, by what was synced. After that no replica may treat
-//! another entry at that index as committed, no replica may drop it, and the leader of every later
-//! term must have it.
+//! An entry is *chosen* when any replica first treats it as committed. At that point, a majority of
+//! the voters must have synced it to disk. From then on, no replica may commit a different entry at
+//! that index, no replica may drop the entry, and the leader of every later term must have it.
 //!
 //! | file | content |
 //! |---|---|
-//! | `raft_checker.rs` | what replicas do, as the watched store reports it |
-//! | `raft_checker/shard.rs` | the guarantees |
-//! | `raft_checker/replica.rs` | a replica's log and votes |
-//! | `raft_checker/seen.rs` | an entry |
+//! | `raft_checker.rs` | the replica events that the stores report |
+//! | `raft_checker/shard.rs` | the checks of the guarantees |
+//! | `raft_checker/replica.rs` | the model of a replica's log and votes |
+//! | `raft_checker/seen.rs` | the summary of a log entry |
 
 mod replica;
 mod seen;
@@ -42,7 +44,7 @@ use self::seen::config;
 use self::shard::{Shard, place};
 use super::trace::Trace;
 
-/// Clones share it.
+/// Verifies Raft's safety guarantees for all shards of a cluster. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct RaftChecker {
     state: Arc<Mutex<BTreeMap<ShardId, Shard>>>,
@@ -51,7 +53,7 @@ pub struct RaftChecker {
     has_ended: Arc<AtomicBool>,
 }
 
-/// Writes to the trace, for one node and shard.
+/// Writes events and violations to the trace, prefixed with a node and shard.
 struct Reporter<'a> {
     trace: &'a Trace,
     node: NodeId,
@@ -69,12 +71,13 @@ impl Reporter<'_> {
 }
 
 impl RaftChecker {
-    /// An empty one, of a cluster that may have so many shards.
+    /// Creates a checker for a cluster that can grow to `most` shards.
     pub fn new(trace: Trace, most: ShardCount) -> RaftChecker {
         RaftChecker { state: Arc::default(), trace, most, has_ended: Arc::default() }
     }
 
-    /// Ends all checks, because a recovery breaks the guarantees on purpose.
+    /// Disables all further checks, because a forced recovery violates Raft's guarantees on
+    /// purpose.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
     }
@@ -91,17 +94,17 @@ impl RaftChecker {
         act(state.entry(shard).or_default(), &Reporter { trace: &self.trace, node, shard });
     }
 
-    /// The number of committed entries of a shard.
+    /// Returns the number of committed entries in `shard`.
     pub fn chosen(&self, shard: ShardId) -> u64 {
         self.state().get(&shard).map_or(0, |shard| shard.chosen.len() as u64)
     }
 
-    /// The number of terms with a leader, over all shards.
+    /// Returns the number of terms in which a leader was elected, summed over all shards.
     pub fn leaders(&self) -> u64 {
         self.state().values().map(|shard| shard.leaders.len() as u64).sum()
     }
 
-    /// A node appended an entry.
+    /// Records that `node` appended an entry to its log.
     pub fn appended(&self, node: NodeId, shard: ShardId, seen: &Seen) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("append {} {:016x}", seen.id, seen.contents));
@@ -110,7 +113,8 @@ impl RaftChecker {
         });
     }
 
-    /// A node is about to append entries.
+    /// Records that `node` is about to append `entries`, which may therefore be in its log after a
+    /// crash.
     pub fn appending(&self, node: NodeId, shard: ShardId, entries: &[NewEntry<'_>]) {
         self.with(node, shard, |shard, _| {
             let ids = entries.iter().map(|entry| (entry.id.index.0, entry.id.term));
@@ -118,7 +122,7 @@ impl RaftChecker {
         });
     }
 
-    /// A node saved a vote.
+    /// Records that `node` saved the vote encoded in `bytes`.
     pub fn voted(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
         self.with(node, shard, |shard, reporter| match read_vote(bytes) {
             Some(vote) => {
@@ -129,7 +133,7 @@ impl RaftChecker {
         });
     }
 
-    /// A node treats all entries up to `index` as committed.
+    /// Records that `node` treats all entries up to `index` as committed.
     pub fn committed(&self, node: NodeId, shard: ShardId, index: EntryIndex) {
         self.with(node, shard, |shard, reporter| {
             let acted = shard.replicas.entry(node).or_default().acted;
@@ -140,7 +144,7 @@ impl RaftChecker {
         });
     }
 
-    /// A node dropped all entries after `last`.
+    /// Records that `node` dropped all log entries after `last`.
     pub fn truncated(&self, node: NodeId, shard: ShardId, last: Option<EntryId>) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("truncated to {last:?}"));
@@ -148,7 +152,7 @@ impl RaftChecker {
         });
     }
 
-    /// A node purged all entries up to `up_to`.
+    /// Records that `node` purged all log entries up to `up_to`.
     pub fn purged(&self, node: NodeId, shard: ShardId, up_to: EntryId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("purged {up_to}"));
@@ -160,14 +164,14 @@ impl RaftChecker {
         });
     }
 
-    /// A node replaced its log by a snapshot at `base`.
+    /// Records that `node` replaced its log with a snapshot taken at `base`.
     pub fn reset(&self, node: NodeId, shard: ShardId, base: EntryId, config: &[u8]) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("reset to {base}"));
             let replica = shard.replicas.entry(node).or_default();
             let first = replica.live.base_index().map_or(0, |base| base + 1);
             replica.changed_from = Some(replica.changed_from.unwrap_or(first).min(first));
-            // What it had and did not apply is gone, as far as the snapshot does not have it.
+            // The replica loses any unapplied entries that the snapshot does not cover.
             let held_base =
                 replica.live.entries.get(&base.index.0).is_some_and(|seen| seen.id == base);
             let dropped = replica.live.entries.split_off(&(base.index.0 + 1));
@@ -187,7 +191,8 @@ impl RaftChecker {
         });
     }
 
-    /// A split has created a replica on a node. All of them must begin alike.
+    /// Records that a split created a replica on `node`, and checks that all replicas of the new
+    /// shard start with the same configuration.
     pub fn born(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
         self.with(node, shard, |shard, reporter| {
             let first =
@@ -208,11 +213,12 @@ impl RaftChecker {
         });
     }
 
-    /// A node has removed its replica.
+    /// Records that `node` removed its replica of `shard`.
     pub fn forgot(&self, node: NodeId, shard: ShardId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("forgot"));
-            // What it had, others must have by now; what it said, it has said.
+            // Discard the log, whose entries other replicas must hold by now, but keep the votes it
+            // cast, which remain binding.
             let replica = shard.replicas.entry(node).or_default();
             replica.live = View::default();
             replica.base_voters = None;
@@ -222,7 +228,7 @@ impl RaftChecker {
         });
     }
 
-    /// All writes of a node are on its disk.
+    /// Records that all of the node's writes so far are durable.
     pub fn synced(&self, node: NodeId) {
         self.trace.note(format_args!("n{node} synced"));
         for shard in self.state().values_mut() {
@@ -232,7 +238,7 @@ impl RaftChecker {
         }
     }
 
-    /// A shard's log after a restart.
+    /// Checks the log that `node` recovered for `shard` after a restart.
     pub fn recovered(&self, node: NodeId, shard: ShardId, found: &Found) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("recovered {:?} {:?}", found.base, found.last()));
@@ -241,29 +247,29 @@ impl RaftChecker {
     }
 }
 
-/// A shard's log after a restart.
+/// The state of a shard's Raft log as recovered after a restart.
 #[derive(Debug)]
 pub struct Found {
-    /// The newest entry that is no longer kept.
+    /// The newest entry that has been purged from the log.
     pub base: Option<EntryId>,
-    /// All others.
+    /// The entries retained in the log, which all follow `base`.
     pub entries: Vec<LoggedEntry>,
-    /// The vote, as bytes.
+    /// The replica's saved vote, in encoded form.
     pub vote: Option<Vec<u8>>,
-    /// What is known to be committed.
+    /// The newest entry known to be committed.
     pub committed: Option<EntryId>,
-    /// What is applied.
+    /// The newest entry that has been applied.
     pub applied: Option<EntryId>,
-    /// Whether a power cut could take nothing of it.
+    /// Whether the whole recovered log would survive a power failure.
     pub durability: Durability,
 }
 
-/// Whether a log is completely on the disk.
+/// Whether a recovered log has been fully synced to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// It is.
+    /// The whole log is on disk and would survive a power failure.
     OnDisk,
-    /// Some of it may be in the memory of the machine only.
+    /// Part of the log may exist only in the operating system's page cache.
     InMemory,
 }
 

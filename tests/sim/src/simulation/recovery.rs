@@ -1,4 +1,5 @@
-//! The ends of faults. The nemesis schedules them, and the supervisor applies them.
+//! The actions that end injected faults. The nemesis schedules them and the supervisor applies
+//! them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,15 +15,15 @@ use super::supervisor::Supervisor;
 #[derive(Clone, Copy, Debug)]
 pub enum Recovery {
     Start(MachineId),
-    /// The machine crashes, and starts again.
+    /// Crashes the machine and starts it again.
     Restart(MachineId),
     Resume(MachineId),
-    /// The frozen thread or disk continues.
+    /// Lets the machine's frozen thread or disk continue.
     Thaw(MachineId),
     HealNetwork,
     RestoreDiskSpeed(MachineId),
     FreeDisk(MachineId),
-    /// The wall clock is right again.
+    /// Resets the machine's wall clock to the correct time.
     SetClock(MachineId),
 }
 
@@ -68,7 +69,8 @@ impl Recovery {
     }
 }
 
-/// Crashes a node. A random part of its unsynced writes survives.
+/// Crashes a machine with a random crash plan, which determines how many of its unsynced writes
+/// survive.
 pub async fn crash_randomly(cluster: &mut Cluster, machine: MachineId) {
     let plan = plan(&mut cluster.random);
     cluster.crash(machine, plan).await;

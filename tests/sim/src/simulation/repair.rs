@@ -1,7 +1,9 @@
-//! The promise of repairs: a record with two intact copies is repaired, and no node is replaced.
+//! Checks the repair guarantee: a corrupt record with two intact copies is repaired without
+//! replacing any node.
 //!
-//! Each replica of a large list gets a flipped bit in another block, and one gets a wrong value under a
-//! valid checksum. A second fault follows while they are repaired.
+//! The test writes a large list and flips a bit in a different block on each replica. One replica
+//! also gets a wrong value with a valid checksum. A second fault is then injected during the
+//! repair.
 
 use std::time::Duration;
 
@@ -20,8 +22,8 @@ use super::world::World;
 const ITEMS: usize = 40;
 const VALUE_LENGTH: usize = 200;
 const ITEMS_OF_BLOCK: usize = 3;
-/// The flipped bit is at most this many bytes before the middle of a value: also in its key, its
-/// header, or the record before.
+/// Maximum distance in bytes from the flipped bit to the middle of the value after it. This is far
+/// enough to also hit the record's key, its header, or the preceding record.
 const REACH: u64 = 200;
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(50_000);
@@ -35,7 +37,8 @@ fn value(item: usize) -> String {
 }
 
 impl World {
-    /// Call this when all is well, and no client runs.
+    /// Corrupts every replica of a list and checks that they are repaired. The cluster must be
+    /// healthy and have no running clients.
     pub(super) async fn check_repair(&mut self) -> Result<(), String> {
         let shard = *self.cluster.random.pick(&self.cluster.shards);
         let carrier = self.cluster.carrier(shard);
@@ -65,7 +68,8 @@ impl World {
     async fn write_list(&mut self, shard: ShardId) -> Result<(), String> {
         let key =
             format!("{{{}}}repaired", tag_of(self.cluster.environment.sharding.most(), shard));
-        // The second write shows that the first was synced: it cannot be taken for a torn tail.
+        // The second write proves that the first was synced, so recovery cannot mistake corruption
+        // in it for a torn tail.
         for items in [0..ITEMS - 1, ITEMS - 1..ITEMS] {
             let words = ["RPUSH".to_owned(), key.clone()].into_iter().chain(items.map(value));
             self.judge()
@@ -117,7 +121,7 @@ fn harm(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(), String> {
         let distance = cluster.random.below(REACH);
         let bit = cluster.random.below(8) as u8;
         for (path, offset) in places_of(disk, label(item).as_bytes()) {
-            // The header of a segment is no record.
+            // Avoid hitting the segment header, because this test only corrupts records.
             disk.flip_bit(&path, if offset > 2 * REACH { offset - distance } else { offset }, bit);
         }
         cluster.trace.note(format_args!("m{id} has a flipped bit, {distance} before item {item}"));

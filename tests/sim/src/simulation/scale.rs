@@ -1,5 +1,5 @@
-//! A large cluster in three zones, with clients: it grows from three nodes, loses a zone, and
-//! shrinks to six.
+//! A scaling scenario for a large cluster in three zones. While serving clients, the cluster grows
+//! from three nodes, loses a zone, and then shrinks to six nodes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,10 +22,10 @@ const LAST_NODES: usize = 6;
 const LOST_AFTER: Duration = Duration::from_secs(10);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(900);
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A cluster is at rest if no replica and no leader has moved for this long.
+/// The cluster is considered stable once no replica or leader has moved for this long.
 const REST: Duration = Duration::from_secs(5);
 
-/// The cluster at rest after an event.
+/// Statistics of the cluster once it has stabilized after a scaling event.
 #[derive(Clone, Debug)]
 pub struct Phase {
     pub nodes: usize,
@@ -33,9 +33,9 @@ pub struct Phase {
     /// Simulated time until the last replica or leader moved.
     pub took: Duration,
     pub epoch: u64,
-    /// The most slots that a node holds, divided by the mean.
+    /// Storage imbalance: the largest number of slots stored by one node, divided by the mean.
     pub held: f64,
-    /// The same for the slots that a node leads.
+    /// Leadership imbalance: the largest number of slots led by one node, divided by the mean.
     pub led: f64,
 }
 
@@ -69,7 +69,8 @@ impl World {
         world
     }
 
-    /// Fails with the first violated guarantee.
+    /// Runs the scaling scenario with up to `nodes` nodes, calling `report` after each phase. Fails
+    /// with the first violated guarantee.
     pub async fn scale(&mut self, nodes: u64, mut report: impl FnMut(Phase)) -> Result<(), String> {
         report(self.grow_to(ZONES).await?);
         let clients = self.send_clients();
@@ -93,7 +94,7 @@ impl World {
         self.await_rest(begun).await
     }
 
-    /// The zone of the founder is lost for good.
+    /// Permanently removes all machines in the zone of the node that bootstrapped the cluster.
     async fn lose_zone(&mut self) -> Result<Phase, String> {
         let cluster = &mut self.cluster;
         let begun = Instant::now();
@@ -106,7 +107,7 @@ impl World {
         self.await_rest(begun).await
     }
 
-    /// The oldest nodes are removed, all at once.
+    /// Removes the oldest nodes concurrently until only `LAST_NODES` remain.
     async fn shrink(&mut self) -> Result<Phase, String> {
         let cluster = &mut self.cluster;
         let begun = Instant::now();
@@ -155,7 +156,7 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), String> {
     answer.map_err(|error| error.to_string())
 }
 
-/// The figures of a cluster, if all shards are where they should be.
+/// Returns the cluster's statistics, or `None` if some shard has not reached its desired placement.
 fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
     let topology = cluster.directory.newest().filter(|_| cluster.unfinished().is_none())?;
     let map = topology.shards();

@@ -1,9 +1,10 @@
-//! A cluster without random events, for golden scripts.
+//! A simulated cluster without random faults, driven step by step by golden scripts.
 //!
-//! Machines, clocks, disks and network are those of a [run](super::run) without faults, and Raft's
-//! guarantees are checked in the same way. Time passes only while something waits.
+//! It uses the same machines, clocks, disks and network as a randomized [run](super::run), and
+//! checks Raft's guarantees in the same way. Simulated time advances only while the test waits for
+//! something.
 //!
-//! The test fails if a task panics, or if a node ends and the test does not ask why.
+//! The test fails if a task panics, or if a node exits and the test never asks for the reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,41 +29,42 @@ use super::machine::{Environment, Machine, MachineId, Process, Settings, address
 use super::network_faults::LinkFaults;
 use super::trace::Events;
 
-/// The machine whose node founds the cluster.
+/// The machine whose node bootstraps the cluster.
 const FIRST: MachineId = MachineId(1);
-/// How long the admission of a node may take.
+/// How long to wait for a node to be admitted to the cluster.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long an answer may take.
+/// How long to wait for a node's reply.
 const ANSWER: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(20);
 
-/// Why no bytes were received.
+/// The reason why a connection to a node produced no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoReply {
     /// The node has closed the connection.
     Closed,
-    /// It says nothing.
+    /// The node sent nothing before the timeout.
     Silence,
 }
 
 pub struct ScriptedCluster {
-    /// First, as its tasks use all the others.
+    /// The runtime is declared first so that it is dropped first, because its tasks use the other
+    /// fields.
     runtime: Runtime,
     machines: BTreeMap<MachineId, Machine>,
-    /// The machines whose present process has ended, as the test knows.
+    /// The machines whose current process has exited and whose exit the test has acknowledged.
     known_ends: Mutex<BTreeSet<MachineId>>,
     clocks: Clocks,
     environment: Environment,
     factor: ReplicationFactor,
-    /// The cluster version of the release that machines start from now on.
+    /// The newest cluster version supported by machines that start from now on.
     pub release: ClusterVersion,
     random: Random,
 }
 
-/// The clocks of all machines, which go on with the time that is waited for.
+/// The clocks of all machines, which advance with simulated time.
 #[derive(Clone)]
 struct Clocks {
-    /// A machine whose clock is never wrong.
+    /// A reference clock that always shows the correct time.
     right: SimDisk,
     machines: Arc<Mutex<BTreeMap<MachineId, SimDisk>>>,
 }
@@ -84,19 +86,19 @@ impl Clocks {
 /// The configuration of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// How it comes to its shards.
+    /// How the cluster's keyspace is split into shards.
     pub sharding: Sharding,
-    /// On how many nodes each is to be.
+    /// The desired number of replicas of each shard.
     pub factor: ReplicationFactor,
-    /// What becomes of requests that another node has to answer.
+    /// Whether a node redirects or forwards requests that another node must serve.
     pub routing: Routing,
 }
 
 impl ScriptedCluster {
-    /// No machines yet.
+    /// Creates a cluster with no machines.
     ///
     /// # Panics
-    /// If there is no runtime to be had.
+    /// Panics if the async runtime cannot be created.
     pub fn new(plan: Plan) -> ScriptedCluster {
         super::watch_panics();
         let runtime = super::paused_runtime();
@@ -125,39 +127,41 @@ impl ScriptedCluster {
         (self.environment.settings.replicated, self.environment.timing) = (replicated, timing);
     }
 
-    /// Nodes that start from now on read all records once in so many seconds, and replace themselves
-    /// if their store cannot be repaired.
+    /// Configures nodes that start from now on to scrub all records every `scrub_period` seconds,
+    /// and to replace themselves if their store cannot be repaired.
     pub fn enable_repairs(&mut self, scrub_period: u64) {
         self.environment.settings.on_damage = OnCorruption::Replace;
         self.environment.settings.scrub_period = scrub_period;
     }
 
-    /// Replaces all faults of links.
+    /// Replaces the current set of network link faults.
     pub fn set_faults(&self, faults: LinkFaults) {
         self.environment.faulty_network.set_faults(faults);
     }
 
-    /// Calls a machine's server; `None` if it does not run.
+    /// Calls `look` with the machine's server, or returns `None` if the server is not running.
     pub fn inspect<T>(&self, id: MachineId, look: impl FnOnce(&SimServer) -> T) -> Option<T> {
         let _entered = self.runtime.enter();
         let running = &self.process(id).ok()?.running;
         Some(running.host.enter(|| look(&running.server)))
     }
 
-    /// Starts a machine's node: on its disk, if it ran before; else on an empty one, to join the cluster, or to found it
-    /// if it is the first.
+    /// Starts a machine's node and waits until it is a cluster member. A machine that ran before
+    /// reuses its disk. A new one gets an empty disk and joins the cluster, or bootstraps it if it
+    /// is the first machine.
     ///
     /// # Errors
-    /// Why it does not start, or is not admitted.
+    /// Fails if the node does not start or is not admitted to the cluster.
     pub fn start(&mut self, id: MachineId) -> Result<(), String> {
         self.launch(id)?;
         self.await_joined(id)
     }
 
-    /// As [`start`](ScriptedCluster::start), without waiting until the node is a member.
+    /// Starts a machine's node like [`start`](ScriptedCluster::start), but does not wait for it to
+    /// become a member.
     ///
     /// # Errors
-    /// Why it does not start.
+    /// Returns the node's error message if it fails to start.
     pub fn launch(&mut self, id: MachineId) -> Result<(), String> {
         let running = self.machines.values().find(|machine| machine.process().is_some());
         let contact =
@@ -202,7 +206,7 @@ impl ScriptedCluster {
         process.ok_or_else(|| format!("machine {id} does not run"))
     }
 
-    /// Crashes a node. `plan` decides what remains on its disk.
+    /// Crashes a node. `plan` determines which writes survive on its disk.
     pub fn crash(&mut self, machine: MachineId, plan: CrashPlan) {
         self.check_end(machine);
         let Some(machine) = self.machines.get_mut(&machine) else { return };
@@ -210,8 +214,8 @@ impl ScriptedCluster {
         self.clocks.machines().insert(machine.id, machine.disk().clone());
     }
 
-    /// Replaces the disk of a machine that is off by an earlier image. Its node forgets votes and
-    /// entries, so Raft's guarantees are no longer checked.
+    /// Replaces the disk of a stopped machine with an earlier image. This disables the Raft safety
+    /// checks, because the node forgets votes and log entries.
     pub fn roll_back(&mut self, machine: MachineId, image: SimDisk) {
         self.environment.raft_checker.end();
         if let Some(machine) = self.machines.get_mut(&machine) {
@@ -219,15 +223,17 @@ impl ScriptedCluster {
         }
     }
 
-    /// Replaces each `old` value of a node by a `new` one, or removes its key, past the Raft log and
-    /// with a valid checksum. If there is no such value, `old` becomes a key.
+    /// Silently corrupts a node's data, bypassing the Raft log and keeping checksums valid. Each
+    /// value `old` is replaced with `new`, or its key is deleted if `new` is `None`. If no such
+    /// value exists, `old` is inserted as a key.
     pub fn forge(&self, machine: MachineId, old: &str, new: Option<&str>) -> Result<(), String> {
         let process = self.process(machine)?;
         let forged = process.running.host.enter(|| forge(&process.store, old, new));
         forged.map_err(|error| error.to_string())
     }
 
-    /// Calls `harm` wherever the log of a machine has these bytes. Returns the number of places.
+    /// Calls `harm` with the file and offset of each occurrence of `bytes` in the machine's log,
+    /// and returns the number of occurrences.
     pub fn corrupt(&self, machine: MachineId, bytes: &[u8], harm: impl Fn(&Path, u64)) -> usize {
         let Some(disk) = self.disk(machine) else { return 0 };
         let places = places_of(disk, bytes);
@@ -235,7 +241,8 @@ impl ScriptedCluster {
         places.len()
     }
 
-    /// Sets a machine's wall clock so many milliseconds ahead of the right time, or behind it if negative.
+    /// Sets a machine's wall clock `ahead` milliseconds ahead of the correct time, or behind it if
+    /// the value is negative.
     pub fn set_clock(&self, machine: MachineId, ahead: i64) {
         let right = self.clocks.right.wall_clock().0;
         if let Some(machine) = self.machines.get(&machine) {
@@ -243,12 +250,13 @@ impl ScriptedCluster {
         }
     }
 
-    /// Makes each effect that a node applies take this long, as on a slow disk.
+    /// Sets how long a node takes to apply each write in a log entry, to simulate a slow disk.
     pub fn set_effect_time(&self, machine: MachineId, time: Duration) {
         self.machines[&machine].set_effect_time(time);
     }
 
-    /// Stops a node as after `SIGTERM`. Repeats `meanwhile` until then, which must let time pass.
+    /// Shuts a node down gracefully, as `SIGTERM` would. `meanwhile` is called repeatedly until the
+    /// shutdown completes and must advance simulated time.
     pub fn stop_gracefully(&mut self, machine: MachineId, meanwhile: impl Fn(&ScriptedCluster)) {
         let Ok(process) = self.process(machine) else { return };
         let Running { host, server } = process.running.clone();
@@ -261,7 +269,7 @@ impl ScriptedCluster {
         self.crash(machine, CrashPlan::KillProcess);
     }
 
-    /// Makes the disk or one thread of a node hang. `None` lets it continue.
+    /// Makes a node's disk or one of its threads hang, or lets it continue if `activity` is `None`.
     pub fn freeze(&self, machine: MachineId, activity: Option<Activity>) {
         self.machines[&machine].freeze(activity);
     }
@@ -278,28 +286,28 @@ impl ScriptedCluster {
         self.machines.get(&machine).into_iter().for_each(Machine::resume);
     }
 
-    /// Leaves no byte free on the disk of a machine, until it is [freed](ScriptedCluster::free).
+    /// Fills a machine's disk completely until it is [freed](ScriptedCluster::free).
     pub fn fill(&self, machine: MachineId) {
         self.machines.get(&machine).into_iter().for_each(|machine| machine.disk().fill());
     }
 
-    /// Gives the disk of a machine all the space there is.
+    /// Removes the capacity limit from a machine's disk.
     pub fn free(&self, machine: MachineId) {
         let machine = self.machines.get(&machine).into_iter();
         machine.for_each(|machine| machine.disk().set_capacity(u64::MAX));
     }
 
-    /// Has a node compact its store, as real ones do by themselves.
+    /// Compacts a node's store, which real nodes do automatically in the background.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the node is not running or the compaction fails.
     pub fn compact(&self, machine: MachineId) -> Result<(), String> {
         let process = self.process(machine)?;
         let compacted = process.running.host.enter(|| process.store.compact());
         compacted.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Separates the network into these sides.
+    /// Partitions the network so that machines on different `sides` cannot reach each other.
     pub fn cut(&self, sides: &[BTreeSet<MachineId>]) {
         let apart = |from: &MachineId, to: &MachineId| {
             sides.iter().any(|side| side.contains(from))
@@ -311,28 +319,28 @@ impl ScriptedCluster {
         self.environment.faulty_network.cut(cut);
     }
 
-    /// The simulated time.
+    /// Returns the current simulated time.
     pub fn now(&self) -> Instant {
         let _entered = self.runtime.enter();
         Instant::now()
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for `span` and asserts that no guarantee was violated.
     pub fn wait(&self, span: Duration) {
         self.runtime.block_on(async { tokio::time::sleep(span).await });
         assert_eq!(self.violation(), None);
     }
 
-    /// A connection to a node; none if it does not run.
+    /// Opens a client connection to a node, or returns `None` if the node is not running.
     pub fn connect(&self, machine: MachineId) -> Option<ClientEnd> {
         let _entered = self.runtime.enter();
         Some(self.process(machine).ok()?.running.server.connect())
     }
 
-    /// Waits for bytes.
+    /// Waits for the next bytes to arrive on a client connection.
     ///
     /// # Errors
-    /// If the connection is closed, or nothing comes for long.
+    /// Fails if the connection is closed or nothing arrives before the timeout.
     pub fn receive(&self, from: &ClientEnd) -> Result<Vec<u8>, NoReply> {
         match self.runtime.block_on(async { timeout(ANSWER, from.receive()).await }) {
             Ok(Some(bytes)) => Ok(bytes),
@@ -341,10 +349,10 @@ impl ScriptedCluster {
         }
     }
 
-    /// Has a node asked for what an operator wants.
+    /// Sends an admin request to the node on machine `of`.
     ///
     /// # Errors
-    /// Why it is not done.
+    /// Fails if the node is not running, rejects the request or does not reply in time.
     pub fn request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
         let Running { host, server } = self.process(of)?.running.clone();
         self.runtime.block_on(async {
@@ -357,10 +365,10 @@ impl ScriptedCluster {
         })
     }
 
-    /// Asks a node for the plan of a recovery, or confirms it.
+    /// Asks a node for a recovery plan, or confirms the plan if `code` is given.
     ///
     /// # Errors
-    /// Why it is not done.
+    /// Fails if the node is not running or rejects the recovery.
     pub fn recover(&self, of: MachineId, code: Option<String>) -> Result<Recovery, String> {
         let Running { host, server } = self.process(of)?.running.clone();
         let node = server.node().cloned().ok_or("the node has not started")?;
@@ -373,12 +381,13 @@ impl ScriptedCluster {
         outcome.map_err(|refusal| refusal.to_string())
     }
 
-    /// The disk of a machine that was started.
+    /// Returns a machine's disk, or `None` if the machine has never been started.
     pub fn disk(&self, machine: MachineId) -> Option<&SimDisk> {
         self.machines.get(&machine).map(Machine::disk)
     }
 
-    /// A line for each node and for each shard, the meta group first: where it is, and who leads it.
+    /// Formats the topology with one line for each node's state and one for each shard's replicas
+    /// and leader. The meta group is listed before the other shards.
     pub fn table(&self) -> String {
         let servers = || self.machines.values().filter_map(|machine| machine.process());
         let known = servers().filter_map(|process| process.running.server.topology());
@@ -398,7 +407,7 @@ impl ScriptedCluster {
         nodes.chain(shards).collect::<String>().to_lowercase()
     }
 
-    /// The cluster version that each running node knows.
+    /// Formats the cluster version known to each running node, one per line.
     pub fn versions(&self) -> String {
         let line = |machine: &Machine| {
             let version = machine.process()?.running.server.topology()?.version();
@@ -407,7 +416,7 @@ impl ScriptedCluster {
         self.machines.values().filter_map(line).collect()
     }
 
-    /// What happened that must not.
+    /// Returns the first violated guarantee or task panic, if there has been one.
     pub fn violation(&self) -> Option<String> {
         if let Some(panic) = super::TASK_PANIC.take() {
             let _entered = self.runtime.enter();
@@ -416,7 +425,8 @@ impl ScriptedCluster {
         self.environment.trace.found()
     }
 
-    /// Why a node wants its process to end, if it does.
+    /// Returns the reason why a node has requested its process to exit, if it has, and marks that
+    /// exit as expected.
     pub fn ended(&self, machine: MachineId) -> Option<String> {
         let why = self.shutdown_reason(machine)?;
         self.known_ends.lock().insert(machine);
@@ -427,7 +437,8 @@ impl ScriptedCluster {
         self.process(machine).ok()?.running.server.shutdown_reason().map(ToString::to_string)
     }
 
-    /// Before a process goes: panics if it has ended unnoticed. A failed disk is the test's own work.
+    /// Panics if a process that is about to be discarded exited without the test noticing. An exit
+    /// after a disk failure is accepted, because the test injected that failure.
     fn check_end(&self, machine: MachineId) {
         let is_known = self.known_ends.lock().remove(&machine)
             || self.disk(machine).is_some_and(SimDisk::is_crashed);

@@ -1,6 +1,8 @@
-//! A node is down while another one is replaced, over narrow links or onto a slow disk.
+//! A scenario in which one node is down while another is being replaced over throttled links or
+//! onto a slow disk.
 //!
-//! The faults of the nemesis end before the copy checker counts a copy as missing. This one lasts.
+//! The nemesis ends its faults before the copy checker would count a replica as missing, so this
+//! scenario provides an outage that lasts long enough.
 
 use std::time::Duration;
 
@@ -13,11 +15,12 @@ use super::nemesis::{SLOW_DISK, narrow_links};
 use super::recovery::{Recovery, crash_randomly};
 use super::world::World;
 
-/// Enough to copy a shard.
+/// Time allowed for copying a shard to a new node.
 const COPY_TIME: Duration = Duration::from_secs(5);
 
 impl World {
-    /// Leaves a machine off, and the replacement unfinished.
+    /// Crashes one machine while another is being replaced. On return, the crashed machine is still
+    /// off and the replacement has not been awaited.
     pub(super) async fn fail_during_replacement(&mut self) -> Result<(), String> {
         self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
         self.supervisor.await_none(&mut self.cluster, LONG, Cluster::unfinished).await?;

@@ -1,4 +1,4 @@
-//! What clients saw of streams, and the rules that it must follow.
+//! Records what clients observed of streams, and checks it against the following rules.
 //!
 //! ```text
 //!  XADD s * e 7      entry 7 has one id, and remains until XTRIM may have removed it
@@ -12,54 +12,56 @@ use std::sync::Arc;
 use aryavarth_replication::ShardId;
 use parking_lot::Mutex;
 
-/// The id of an entry: milliseconds, and a number within the millisecond.
+/// The ID of a stream entry: a timestamp in milliseconds and a sequence number within that
+/// millisecond.
 pub type StreamId = (u64, u64);
-/// An entry: its id, and its content, which is a number that no other entry has.
+/// A stream entry, consisting of its ID and the unique number that serves as its payload.
 pub type Entry = (StreamId, u64);
 
-/// The streams of all shards. Clones share them.
+/// The stream histories of all shards. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Streams(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of the last entry.
+    /// The payload number most recently assigned to an entry.
     newest: u64,
     streams: BTreeMap<ShardId, StreamHistory>,
 }
 
 impl Streams {
-    /// A number that no entry has.
+    /// Returns a unique payload number for a new entry.
     pub fn new_number(&self) -> u64 {
         let mut state = self.0.lock();
         state.newest += 1;
         state.newest
     }
 
-    /// Calls `act` with the stream of a shard.
+    /// Calls `act` with the history of the shard's stream.
     pub fn with<R>(&self, shard: ShardId, act: impl FnOnce(&mut StreamHistory) -> R) -> R {
         act(self.0.lock().streams.entry(shard).or_default())
     }
 }
 
-/// The requests to a stream, as clients saw them. Times are in microseconds. Functions return an
-/// error if no correct server could answer like this.
+/// The history of one stream as observed by clients, with timestamps in microseconds. Its methods
+/// return an error for any reply that a correct server could not have given.
 #[derive(Debug, Default)]
 pub struct StreamHistory {
-    /// Whether a client knows that the group exists.
+    /// Whether any client has confirmed that the consumer group exists.
     pub has_group: bool,
-    /// All entries that clients have seen, and the same by number.
+    /// The payload number of every entry that clients have seen, keyed by ID. `ids` is the reverse
+    /// map.
     numbers: BTreeMap<StreamId, u64>,
     ids: BTreeMap<u64, StreamId>,
-    /// When an `XADD` was answered.
+    /// The timestamp of the reply to the `XADD` that added each entry.
     added: BTreeMap<StreamId, u64>,
     /// Entries before this id may be missing, because `XTRIM` was sent.
     trimmed: StreamId,
-    /// When an `XTRIM` was answered, and its id.
+    /// The reply timestamp and minimum ID of each completed `XTRIM`.
     trims: Vec<(u64, StreamId)>,
-    /// Entries that were delivered as new.
+    /// Entries that `XREADGROUP` has delivered as new.
     delivered: BTreeSet<StreamId>,
-    /// Entries that consumers have got, also from other consumers.
+    /// Entries that any consumer has received, including those claimed from another consumer.
     received: BTreeSet<StreamId>,
     acknowledgments: BTreeMap<StreamId, Acknowledgments>,
 }
@@ -67,38 +69,39 @@ pub struct StreamHistory {
 /// What `XACK` returned for an entry.
 #[derive(Debug, Default)]
 struct Acknowledgments {
-    /// When the `XACK` that returned 1 was answered.
+    /// The reply timestamp of the `XACK` that returned 1.
     done: Option<u64>,
-    /// Whether an `XACK` had no answer.
+    /// Whether the reply to some `XACK` never arrived, leaving its outcome unknown.
     has_unanswered: bool,
     /// Whether an `XACK` returned 0.
     has_refused: bool,
 }
 
 impl StreamHistory {
-    /// The highest id that a client has seen.
+    /// Returns the highest entry ID that any client has seen.
     pub fn newest(&self) -> Option<StreamId> {
         self.numbers.last_key_value().map(|(id, _)| *id)
     }
 
-    /// An id with a quarter of the known entries before it.
+    /// Returns the ID at the first quartile of the known, untrimmed entries.
     pub fn first_quarter(&self) -> Option<StreamId> {
         let known: Vec<StreamId> = self.numbers.range(self.trimmed..).map(|(id, _)| *id).collect();
         known.get(known.len() / 4).copied()
     }
 
-    /// Entries that consumers have got. Those that were acknowledged are included on request.
+    /// Returns the untrimmed entries that consumers have received, including acknowledged ones only
+    /// if `with_acknowledged` is set.
     pub fn received(&self, with_acknowledged: bool) -> Vec<StreamId> {
         let received = self.received.range(self.trimmed..).copied();
         received.filter(|id| with_acknowledged || self.acknowledged(*id).is_none()).collect()
     }
 
-    /// When the `XACK` was answered that has acknowledged the entry.
+    /// Returns the reply timestamp of the `XACK` that acknowledged the entry, if any.
     fn acknowledged(&self, id: StreamId) -> Option<u64> {
         self.acknowledgments.get(&id).and_then(|known| known.done)
     }
 
-    /// An entry always has the same id, and an id the same entry.
+    /// Records an observed entry and checks that IDs and payloads correspond one to one.
     fn see(&mut self, (id, number): Entry) -> Result<(), String> {
         let known = *self.numbers.entry(id).or_insert(number);
         if known != number {
@@ -111,23 +114,24 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// `XADD` was answered.
+    /// Records an `XADD` whose reply arrived at time `end`.
     pub fn add(&mut self, entry: Entry, end: u64) -> Result<(), String> {
         self.added.insert(entry.0, end);
         self.see(entry)
     }
 
-    /// `XTRIM` is sent, which removes the entries before an id.
+    /// Records that an `XTRIM` is being sent, so that entries before `id` may now disappear.
     pub fn begin_trim(&mut self, id: StreamId) {
         self.trimmed = self.trimmed.max(id);
     }
 
-    /// `XTRIM` was answered.
+    /// Records an `XTRIM` whose reply arrived at time `end`.
     pub fn end_trim(&mut self, id: StreamId, end: u64) {
         self.trims.push((end, id));
     }
 
-    /// A consumer has got new entries.
+    /// Records that a consumer received `entries` as new, and checks that none was delivered as new
+    /// before.
     pub fn deliver(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries {
             self.see(*entry)?;
@@ -139,7 +143,8 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// A consumer has got pending entries, by a request that began at `begun`.
+    /// Records that a request started at `begun` returned `entries` as pending, and checks that
+    /// none had already been acknowledged.
     pub fn deliver_again(&mut self, entries: &[Entry], begun: u64) -> Result<(), String> {
         for entry in entries {
             self.see(*entry)?;
@@ -151,7 +156,7 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// `XACK` was answered with 1 if the entry was `pending`, and otherwise with 0.
+    /// Records the reply to an `XACK`. `pending` is true if the reply was 1 and false if it was 0.
     pub fn acknowledge(&mut self, id: StreamId, pending: bool, end: u64) -> Result<(), String> {
         let known = self.acknowledgments.entry(id).or_default();
         if !pending {
@@ -162,13 +167,12 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// `XACK` was not answered.
+    /// Records an `XACK` whose reply never arrived.
     pub fn acknowledge_unanswered(&mut self, id: StreamId) {
         self.acknowledgments.entry(id).or_default().has_unanswered = true;
     }
 
-    /// Checks the length and the entries of the stream, which a transaction read that began at
-    /// `begun`.
+    /// Checks the stream's length and entries, as read by a transaction that started at `begun`.
     pub fn check_content(
         &mut self,
         length: i64,
@@ -195,8 +199,8 @@ impl StreamHistory {
         }
     }
 
-    /// Checks the stream after the last request: its length, its entries, and the ids of those that
-    /// are pending.
+    /// Checks the final state of the stream: its length, its entries and the IDs of its pending
+    /// entries.
     pub fn check_end(
         &mut self,
         length: i64,
@@ -207,7 +211,7 @@ impl StreamHistory {
         if let Some(id) = pending.iter().find(|id| self.acknowledged(**id).is_some()) {
             return Err(format!("the entry {id:?} is pending after it was acknowledged"));
         }
-        // The group has read all entries up to this one.
+        // The consumer group has read every entry up to the highest received or pending ID.
         let last_read = self.received.last().max(pending.last());
         for (id, _) in entries.iter().filter(|(id, _)| Some(id) <= last_read) {
             let known = self.acknowledgments.get(id);
@@ -229,7 +233,8 @@ mod tests {
     const TWO: Entry = ((5, 1), 2);
     const THREE: Entry = ((6, 0), 3);
 
-    /// Three entries, of which the first two were delivered, and the first was acknowledged.
+    /// Builds a history of three entries, of which the first two were delivered and the first was
+    /// acknowledged.
     fn history() -> StreamHistory {
         let mut stream = StreamHistory::default();
         for (entry, end) in [(ONE, 10), (TWO, 20), (THREE, 30)] {
@@ -260,7 +265,7 @@ mod tests {
         stream.check_end(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
         stream.end_trim(TWO.0, 50);
         stream.check_end(2, &[TWO, THREE], &ids(&[TWO])).unwrap();
-        // One of the requests without an answer may have acknowledged it.
+        // An `XACK` whose reply was lost may have acknowledged the second entry.
         stream.acknowledge_unanswered(TWO.0);
         stream.acknowledge(TWO.0, false, 60).unwrap();
         stream.check_end(2, &[TWO, THREE], &ids(&[])).unwrap();
@@ -288,7 +293,7 @@ mod tests {
         assert_wrong(history().acknowledge(ONE.0, true, 50), "acknowledged twice");
         assert_wrong(history().check_end(3, &all, &ids(&[ONE, TWO])), "after it was acknowledged");
         assert_wrong(history().check_end(3, &all, &ids(&[])), "pending entry (5, 1) is lost");
-        // The group has read all three.
+        // The third entry is pending, so the group must have read all three.
         assert_wrong(history().check_end(3, &all, &ids(&[THREE])), "pending entry (5, 1) is lost");
         let mut stream = history();
         stream.acknowledge(TWO.0, false, 50).unwrap();

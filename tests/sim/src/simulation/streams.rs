@@ -1,5 +1,5 @@
-//! Clients that use streams: they add entries and trim, and read as consumers of one group.
-//! `stream_history.rs` has the rules.
+//! A stream workload in which clients add and trim entries, and read them as consumers of a single
+//! group. The rules that the replies must follow are in `stream_history.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,23 +15,24 @@ use super::judge::Judge;
 use super::machine::MachineId;
 use super::stream_history::{Entry, StreamHistory, StreamId, Streams};
 
-/// Length of the text in each entry. A stream with 7 entries is large.
+/// Length of the padding in each entry, in bytes. Seven entries are enough to make the stream a
+/// large collection.
 const TEXT_LENGTH: usize = 600;
-/// Requests per thousand that may acknowledge an entry a second time.
+/// Number of requests per thousand that may target an entry that was already acknowledged.
 const REPEATED: u64 = 100;
-/// The error of `XADD` if another client has added a higher id.
+/// The error that `XADD` returns if another client has already added a higher ID.
 const NOT_HIGHER: &str = "ERR The ID specified in XADD is equal or smaller";
 
 /// A request to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     CreateGroup,
-    /// Without an id, the server chooses it.
+    /// Adds an entry with `XADD`. If `id` is `None`, the server chooses the ID.
     Add {
         number: u64,
         id: Option<StreamId>,
     },
-    /// Reads new entries, or waits for them.
+    /// Reads new entries with `XREADGROUP`, blocking if there are none.
     Read {
         count: u64,
         wait: Duration,
@@ -43,12 +44,13 @@ enum Action {
     ClaimAll,
     /// Removes the entries before an id.
     Trim(StreamId),
-    /// Reads the length and all entries.
+    /// Reads the stream's length and all of its entries in one transaction.
     Look,
 }
 
 impl Action {
-    /// The next request to a stream. `number` is for a new entry.
+    /// Chooses the next stream request at random. `number` is the payload to use if the request
+    /// adds an entry.
     fn any(stream: &StreamHistory, number: u64, random: &mut Random) -> Action {
         if !stream.has_group {
             return Action::CreateGroup;
@@ -99,12 +101,13 @@ impl Action {
         vec![words]
     }
 
-    /// How long the server may wait before it answers.
+    /// Returns how long the request may block on the server.
     fn wait(self) -> Duration {
         if let Action::Read { wait, .. } = self { wait } else { Duration::ZERO }
     }
 
-    /// Checks and records the answer to a request, with the times at which it began and ended.
+    /// Checks the reply to this request and records it in the history, along with the request's
+    /// start and end timestamps.
     fn note(
         self,
         stream: &mut StreamHistory,
@@ -180,14 +183,14 @@ fn decode_id(id: &[u8]) -> Option<StreamId> {
     Some((millis.parse().ok()?, place.parse().ok()?))
 }
 
-/// The entries in the reply to a read of one stream.
+/// Decodes the entries in the reply to an `XREADGROUP` on a single stream.
 fn decode_stream(streams: &[Reply]) -> Option<Vec<Entry>> {
     let [Reply::Array(stream)] = streams else { return None };
     let [Reply::Bulk(_), Reply::Array(entries)] = stream.as_slice() else { return None };
     decode_entries(entries)
 }
 
-/// The entries of a reply, without pending ones that were trimmed.
+/// Decodes a list of stream entries, skipping pending entries that have been trimmed.
 fn decode_entries(entries: &[Reply]) -> Option<Vec<Entry>> {
     let mut decoded = Vec::new();
     for entry in entries {
@@ -208,7 +211,7 @@ fn decode_entries(entries: &[Reply]) -> Option<Vec<Entry>> {
     Some(decoded)
 }
 
-/// The ids in the reply of `XPENDING`.
+/// Decodes the entry IDs in the reply to `XPENDING`.
 fn decode_pending(pending: &[Reply]) -> Option<BTreeSet<StreamId>> {
     let decode = |entry: &Reply| match entry {
         Reply::Array(parts) => match parts.first()? {
@@ -221,7 +224,8 @@ fn decode_pending(pending: &[Reply]) -> Option<BTreeSet<StreamId>> {
 }
 
 impl Client {
-    /// Sends a request to the stream of a shard. Returns the next machine to ask.
+    /// Sends a random request to the shard's stream. Returns the machine to send the next request
+    /// to.
     pub(super) async fn use_stream(
         &mut self,
         shard: ShardId,
@@ -270,7 +274,7 @@ impl Client {
 }
 
 impl Streams {
-    /// Checks the stream of a shard after the last request.
+    /// Checks the final state of a shard's stream against the recorded history.
     pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
         if !self.with(shard, |stream| stream.has_group) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The supervisor starts nodes, ends faults on schedule, and handles nodes that have stopped.
+//! The supervisor starts nodes, ends faults on schedule, and handles nodes that have stopped, as
+//! follows:
 //!
 //! ```text
 //!  stops because corruption hides keys ──▶ restarted: it replaces itself
@@ -7,7 +8,7 @@
 //!  gone, and no node can take its place ─▶ its disk is emptied if the shards do without it
 //! ```
 //!
-//! A lost node that returns continues with its data, as long as any group may need it.
+//! A lost node that comes back keeps its data for as long as any Raft group may need it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,22 +24,23 @@ use super::machine::{Machine, MachineId, address};
 use super::operator::holds_places_only;
 use super::recovery::Recovery;
 
-/// How long a machine asks one member to admit it, before it asks another.
+/// How long a joining machine waits to be admitted through one member before trying another.
 const PERSISTENCE: Duration = Duration::from_secs(3);
-/// How long it takes to start a process again that has ended, in milliseconds.
+/// Maximum delay before a process that has exited is restarted, in milliseconds.
 const RESTART_DELAY: u64 = 500;
 
 #[derive(Default)]
 pub struct Supervisor {
-    /// Whether there is a cluster to join.
+    /// Whether the cluster has been bootstrapped, so that new machines can join it.
     is_founded: bool,
-    /// Since when machines wait to be admitted.
+    /// The time at which each joining machine started waiting for admission.
     joining: BTreeMap<MachineId, Instant>,
     recoveries: Vec<(Instant, Recovery)>,
 }
 
 impl Supervisor {
-    /// Adds a machine with an empty disk. It joins the cluster, or founds it if there is none.
+    /// Adds a machine with an empty disk, which joins the cluster or bootstraps it if there is none
+    /// yet.
     pub async fn add_machine(
         &mut self,
         cluster: &mut Cluster,
@@ -53,7 +55,8 @@ impl Supervisor {
         }
     }
 
-    /// Adds machines one after the other. The first one of a run founds the cluster.
+    /// Adds machines one at a time, waiting for each to join. The first machine of a run bootstraps
+    /// the cluster.
     pub async fn join(&mut self, cluster: &mut Cluster, ids: &[MachineId]) -> Result<(), String> {
         for &machine in ids {
             self.add_machine(cluster, machine).await?;
@@ -75,7 +78,8 @@ impl Supervisor {
         .await
     }
 
-    /// Waits until `wrong` returns `None`.
+    /// Keeps supervising the cluster until `wrong` reports no problem. Fails if that takes longer
+    /// than `within`.
     pub async fn await_none(
         &mut self,
         cluster: &mut Cluster,
@@ -96,7 +100,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// How a machine joins the cluster: through any running member.
+    /// Chooses how a machine enters the cluster: by bootstrapping it, or by joining through a
+    /// random member, preferably a running one.
     fn way_in(&self, cluster: &mut Cluster, machine: MachineId) -> Start {
         if !self.is_founded {
             return Start::Found { shards: cluster.environment.sharding, factor: cluster.factor };
@@ -112,7 +117,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts a node, if it does not run.
+    /// Starts a machine's node unless it is already running.
     pub async fn start(&mut self, cluster: &mut Cluster, id: MachineId) {
         let way_in = self.way_in(cluster, id);
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
@@ -120,7 +125,8 @@ impl Supervisor {
         self.note_start(cluster, id, started);
     }
 
-    /// Records the result of a start, if it is complete.
+    /// Handles the result of starting a node, and registers the node in the directory once it is
+    /// running.
     fn note_start(&mut self, cluster: &mut Cluster, id: MachineId, started: Result<(), String>) {
         match started {
             Ok(()) => {}
@@ -141,7 +147,8 @@ impl Supervisor {
         self.recoveries.push((Instant::now() + span, recovery));
     }
 
-    /// Applies the recoveries that are due by `until`, or all of them, in the order of their times.
+    /// Applies, in chronological order, the recoveries that are due by `until`, or all of them if
+    /// `until` is `None`.
     pub async fn recover(&mut self, cluster: &mut Cluster, until: Option<Instant>) {
         let due = self.recoveries.extract_if(.., |(at, _)| until.is_none_or(|until| *at <= until));
         let mut due: Vec<_> = due.collect();
@@ -170,7 +177,8 @@ impl Supervisor {
         }
         self.see_to_joining(cluster).await;
         self.see_to_gone(cluster).await;
-        // A machine that has become another node is intact once the placement is complete.
+        // A corrupt machine that rejoined under a new node ID counts as intact once the placement
+        // has converged.
         let locations = &cluster.environment.node_locations;
         let is_same = |id: &MachineId, node: &NodeId| locations.newest(*id) == Some(*node);
         if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
@@ -180,7 +188,8 @@ impl Supervisor {
         }
     }
 
-    /// Restarts a process that was corrupt or did not start, if that is to help.
+    /// Schedules a restart of a node that stopped or failed to start because of corruption. This
+    /// only helps if nodes replace themselves.
     fn start_again(&mut self, cluster: &mut Cluster, id: MachineId) {
         if cluster.replaces_itself() {
             self.start_soon(cluster, id);
@@ -194,7 +203,7 @@ impl Supervisor {
 
     async fn see_to_end(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
         if !cluster.members.contains(&id) {
-            // It was replaced.
+            // The machine has been replaced, so its exit is expected.
             return;
         }
         if matches!(why, NodeError::DiskFailed(_)) {
@@ -207,7 +216,8 @@ impl Supervisor {
                 || text.contains("with a new directory") && awaits_a_node(cluster);
             match may_join && is_spared(cluster, id) {
                 true => self.wipe_and_join(cluster, id).await,
-                // What it has may be needed, as another disk is corrupt, which the cluster may not know.
+                // Keep the node's data, which may still be needed if another disk has corruption
+                // that the cluster has not detected.
                 false => self.start_soon(cluster, id),
             }
         } else if cluster.corrupt.contains_key(&id) && text.contains("corruption hides keys") {
@@ -217,7 +227,7 @@ impl Supervisor {
         }
     }
 
-    /// Empties the disk of a machine, and has it join as a new node.
+    /// Wipes a machine's disk and makes it join the cluster as a new node.
     async fn wipe_and_join(&mut self, cluster: &mut Cluster, id: MachineId) {
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
         cluster.trace.note(format_args!("m{id} is emptied"));
@@ -239,7 +249,8 @@ impl Supervisor {
         }
     }
 
-    /// Empties machines of removed nodes, where those only hold places that no other node can take.
+    /// Wipes and rejoins the machines of removed nodes that remain in groups only because no other
+    /// node can replace them.
     async fn see_to_gone(&mut self, cluster: &mut Cluster) {
         if !cluster.takes_for_lost() {
             return;
@@ -260,7 +271,7 @@ impl Supervisor {
     }
 }
 
-/// Whether only a further node can give the shards the copies that they lack.
+/// Returns whether the shards cannot reach their replication factor until another node joins.
 fn awaits_a_node(cluster: &Cluster) -> bool {
     let lacks_nodes = |topology: &Topology| {
         topology.nodes_in(NodeState::Active).len() < usize::from(cluster.factor.get())
@@ -269,13 +280,13 @@ fn awaits_a_node(cluster: &Cluster) -> bool {
     cluster.corrupt.is_empty() && cluster.directory.newest().is_some_and(|it| lacks_nodes(&it))
 }
 
-/// Whether the data of a stopped machine is no longer needed.
+/// Returns whether the data on a stopped machine is no longer needed.
 fn is_spared(cluster: &Cluster, id: MachineId) -> bool {
     let known = cluster.directory.newest().zip(cluster.environment.node_locations.newest(id));
     known.is_some_and(|(topology, node)| does_without(cluster, &topology, node))
 }
 
-/// Whether a majority of each group of a node is there and intact without it.
+/// Returns whether every Raft group of `node` has a running, uncorrupted quorum without it.
 fn does_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> bool {
     let is_there = |machine: &Machine, voter: NodeId| {
         machine.joined() == Some(voter) && !cluster.corrupt.contains_key(&machine.id)

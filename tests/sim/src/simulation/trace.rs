@@ -1,4 +1,4 @@
-//! The hash of all events of a run, and the first violated guarantee.
+//! The trace of a run, which keeps a hash of all events and the first violated guarantee.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Events {
-    /// They are hashed.
+    /// Events are only added to the trace hash.
     #[default]
     Hashed,
-    /// They are also printed.
+    /// Events are added to the trace hash and printed to standard error.
     Printed,
 }
 
-/// Clones share it.
+/// Collects the events and violations of a run. Clones share the same trace.
 #[derive(Clone, Debug)]
 pub struct Trace(Arc<Mutex<State>>);
 
@@ -28,7 +28,7 @@ struct State {
     violation: Option<String>,
 }
 
-/// FNV-1a: simple, and the same on every machine.
+/// An FNV-1a hasher, chosen because it is simple and gives the same result on every platform.
 #[derive(Clone, Copy, Debug)]
 pub struct Fnv(u64);
 
@@ -39,14 +39,14 @@ impl Default for Fnv {
 }
 
 impl Fnv {
-    /// Takes in bytes.
+    /// Feeds `bytes` into the hash.
     pub fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }
 
-    /// The hash of all bytes so far.
+    /// Returns the hash of all bytes added so far.
     pub fn value(self) -> u64 {
         self.0
     }
@@ -60,7 +60,7 @@ impl fmt::Write for Fnv {
 }
 
 impl Trace {
-    /// An empty one, from now on.
+    /// Creates an empty trace whose timestamps are relative to the current time.
     pub fn new(events: Events) -> Trace {
         let begun = Instant::now();
         let hash = Fnv::default();
@@ -71,12 +71,12 @@ impl Trace {
         self.0.lock()
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the simulated time since the trace was created, in microseconds.
     pub fn now(&self) -> u64 {
         u64::try_from(self.state().begun.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Something happened.
+    /// Records an event with the current timestamp.
     pub fn note(&self, event: fmt::Arguments<'_>) {
         let mut state = self.state();
         state.count += 1;
@@ -88,7 +88,7 @@ impl Trace {
         }
     }
 
-    /// Something happened that must not. The first counts.
+    /// Records a violated guarantee. Only the first violation is reported as the result of the run.
     pub fn violation(&self, what: fmt::Arguments<'_>) {
         self.note(format_args!("VIOLATION {what}"));
         let mut state = self.state();
@@ -96,15 +96,17 @@ impl Trace {
         state.violation.get_or_insert_with(|| format!("at {at} ms: {what}"));
     }
 
-    /// What must not happen and did.
+    /// Returns the first recorded violation, if any.
     pub fn found(&self) -> Option<String> {
         self.state().violation.clone()
     }
 
-    /// Ends it. All parts of a run have a clone, so this shows whether the run is gone from memory.
+    /// Consumes the trace and checks that the run has been freed. Every component of a run holds a
+    /// clone of the trace, so a remaining clone indicates a leak.
     ///
     /// # Errors
-    /// If something is left of it: a cycle of references, for which many seeds in one process need more and more.
+    /// Fails if a clone still exists. This points to a reference cycle, which makes memory use grow
+    /// when one process runs many seeds.
     pub fn end(self) -> Result<(), String> {
         match Arc::strong_count(&self.0) {
             1 => Ok(()),
@@ -112,7 +114,7 @@ impl Trace {
         }
     }
 
-    /// The number of events and their hash.
+    /// Returns the number of recorded events and their hash.
     pub fn sum(&self) -> (u64, u64) {
         let state = self.state();
         (state.count, state.hash.value())

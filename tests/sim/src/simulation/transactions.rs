@@ -1,4 +1,5 @@
-//! Clients whose transactions read and append to several lists. They must be strictly serializable.
+//! A workload of transactions that read and append to several lists, checked for strict
+//! serializability. Transactions take one of three forms:
 //!
 //! ```text
 //!  MULTI, LRANGE a 0 -1, RPUSH b 7, EXEC
@@ -6,7 +7,8 @@
 //!  WATCH a, LRANGE a 0 -1 ─ later ─▶ MULTI, RPUSH b 7, EXEC
 //! ```
 //!
-//! Two seeds in five have such clients. They move on to new lists, so that reads stay short.
+//! Two out of five seeds run this workload. The clients gradually move on to new lists so that
+//! reads stay short.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,11 +33,12 @@ use super::machine::MachineId;
 type Step = transactions::Step<String>;
 
 const CLIENTS: usize = 3;
-/// Number of lists of a shard that are in use at a time.
+/// Number of lists that are in use at any one time in each shard.
 const LISTS: u64 = 3;
-/// Number of values after which a new list replaces the oldest one.
+/// Number of appended values after which a new list replaces the oldest one.
 const VALUES_OF_LIST: u64 = 40;
-/// An error does not undo a script, so it must meet a corrupt record before its first write.
+/// The script form of a transaction. It reads all keys first so that it hits any corrupt record
+/// before writing, because an error does not roll a script back.
 const SCRIPT: &str = "
     for _, key in ipairs(KEYS) do redis.call('LLEN', key) end
     local replies = {}
@@ -49,11 +52,12 @@ const SCRIPT: &str = "
 enum Form {
     Multi,
     Script,
-    /// The reads precede `MULTI` by this time.
+    /// The reads run under `WATCH`, followed by a pause of this length and then the writes in
+    /// `MULTI`.
     Watched(Duration),
 }
 
-/// All transactions of a run. Clones share them.
+/// The history of all transactions in a run. Clones share the same state.
 #[derive(Clone)]
 pub struct Transactions {
     seed: u64,
@@ -72,7 +76,8 @@ impl Transactions {
         Transactions { seed, state: Arc::default() }
     }
 
-    /// A generator for each client of this seed. Other random decisions do not depend on them.
+    /// Returns a random generator for each transaction client of this seed. The generators are
+    /// independent of the run's other random choices.
     pub fn generators(&self) -> Vec<Random> {
         let mut random = Random::new(!self.seed ^ 0xE11E);
         let clients = if matches!(self.seed % 5, 1 | 3) { CLIENTS } else { 0 };
@@ -110,7 +115,8 @@ impl Transactions {
         steps.collect()
     }
 
-    /// Sends a new transaction, and records it. Returns the next machine to ask.
+    /// Sends a new transaction and records its outcome. Returns the machine to send the next one
+    /// to.
     async fn attempt(
         &self,
         client: &mut Client,
@@ -144,7 +150,7 @@ impl Transactions {
         next
     }
 
-    /// Reads all lists after the last transaction, and checks the history.
+    /// Reads the final contents of all lists and checks that the history is strictly serializable.
     pub async fn judge(&self, judge: &Judge<'_>) -> Result<(), String> {
         let State { mut history, lists, .. } = std::mem::take(&mut *self.state.lock());
         for (shard, keys) in lists {
@@ -159,7 +165,7 @@ impl Transactions {
     }
 }
 
-/// Runs a transaction, and fills in its reads.
+/// Runs a transaction and stores the values that it read in `steps`.
 async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Result<(), Refused> {
     let mut replies = Vec::new();
     if let Form::Watched(pause) = form {
@@ -178,7 +184,7 @@ async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Re
         Form::Script => vec![script(steps)],
         _ => in_one_transaction(steps[replies.len()..].iter().map(words).collect()),
     };
-    // Any request that writes has an unknown outcome without a reply.
+    // `Request::Remove` stands for any write here: without a reply, its outcome is unknown.
     match connection.decide(Request::Remove, &commands).await? {
         Reply::Array(more) => replies.extend(more),
         Reply::Null if !replies.is_empty() => return Err(Refused::NotNow),
@@ -208,7 +214,7 @@ fn script(steps: &[Step]) -> Command {
     words
 }
 
-/// Puts the values of the replies into the reads.
+/// Copies the values from `replies` into the corresponding read steps.
 fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), Refused> {
     let wrong = || Refused::Wrong(format!("{replies:?}"));
     let number = |item: &Reply| match item {
@@ -221,7 +227,8 @@ fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), Refused> {
             (Step::Read(_, values), Reply::Array(items)) => {
                 *values = items.iter().map(number).collect::<Option<_>>().ok_or_else(wrong)?;
             }
-            // A record is corrupt. The checker finds out if the transaction has written anyway.
+            // An error reply indicates a corrupt record. The checker will detect it if the
+            // transaction wrote anything nonetheless.
             (_, Reply::Error(text)) => return Err(refusal(text)),
             _ => return Err(wrong()),
         }

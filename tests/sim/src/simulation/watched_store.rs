@@ -1,6 +1,7 @@
-//! A node's store that reports what its groups do to their logs.
+//! A wrapper around a node's store that reports every change its Raft groups make to their logs.
 //!
-//! All calls go to the engine unchanged. Each successful one is reported to the [`RaftChecker`].
+//! All calls are passed to the engine unchanged, and each successful one is reported to the
+//! [`RaftChecker`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,15 +22,15 @@ use super::copy_checker::CopyChecker;
 use super::machine::{MachineId, NodeLocations};
 use super::raft_checker::{Durability, Found, RaftChecker, Seen};
 
-/// Reports for one process of a node.
+/// Reports the log events of one node process to the checkers.
 #[derive(Clone)]
 pub struct Watch {
-    /// The node.
+    /// The node whose events are reported.
     pub node: NodeId,
-    /// Where it is written down.
+    /// The Raft safety checker that receives the reports.
     pub raft_checker: RaftChecker,
     pub copy_checker: CopyChecker,
-    /// False once the node was killed.
+    /// Cleared when the node is killed, after which nothing more is reported.
     pub alive: Arc<AtomicBool>,
 }
 
@@ -41,21 +42,21 @@ impl Watch {
     }
 }
 
-/// Bytes of a log read at once.
+/// Maximum number of bytes to read from a log in one call.
 const READ_AT_ONCE: u64 = 1 << 20;
 
-/// Creates a [`Watch`] once the process of a machine has become a node.
+/// Creates a [`Watch`] once a machine's process has been assigned its node ID.
 pub struct LogWatcher {
-    /// What it runs on.
+    /// The simulated disk that the process runs on.
     pub disk: SimDisk,
-    /// Where it is written down.
+    /// The Raft safety checker that receives the reports.
     pub raft_checker: RaftChecker,
     pub copy_checker: CopyChecker,
-    /// False once it was killed.
+    /// Cleared when the process is killed.
     pub alive: Arc<AtomicBool>,
-    /// Which machine it is.
+    /// The machine that the process runs on.
     pub machine: MachineId,
-    /// Which node it is.
+    /// The shared map in which the machine's node ID is recorded.
     pub node_locations: NodeLocations,
 }
 
@@ -82,7 +83,7 @@ impl simulation::Watcher for LogWatcher {
 }
 
 impl LogWatcher {
-    /// Reports the content of the store to the ledger.
+    /// Reports the logs recovered from `store` to the Raft checker.
     fn report(&self, node: NodeId, store: &EngineStore) -> std::result::Result<(), String> {
         let is_synced = self.disk.unsynced_writes() == 0;
         let durability = if is_synced { Durability::OnDisk } else { Durability::InMemory };
@@ -118,7 +119,8 @@ impl LogWatcher {
     }
 }
 
-/// The configuration of a replica that a split has made and that has nothing else yet.
+/// Returns the initial configuration of a replica created by a split, if its log still starts from
+/// that state.
 fn birth(state: &ReplicatedState) -> Option<&[u8]> {
     let first = EntryId { term: Term(0), index: EntryIndex(0) };
     let (_, config) = state.config.as_ref().filter(|(id, _)| *id == first)?;
@@ -127,9 +129,9 @@ fn birth(state: &ReplicatedState) -> Option<&[u8]> {
 
 #[derive(Clone)]
 pub struct WatchedStore {
-    /// The engine's.
+    /// The underlying engine store, to which all calls are forwarded.
     pub store: EngineStore,
-    /// Who watches.
+    /// Reports the store's events to the checkers.
     pub watch: Watch,
 }
 
@@ -237,7 +239,8 @@ impl EntryLog for WatchedLog {
     fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
         self.watch.report(|raft_checker, node| raft_checker.appending(node, self.shard, entries));
         let outcome = self.log.append(entries);
-        // Those before one that fails are there, as when the disk is full.
+        // If an append fails partway, for example on a full disk, the earlier entries are still in
+        // the log and must be reported.
         let last = self.log.state().last.map(|id| id.index);
         self.watch.report(|raft_checker, node| {
             for entry in entries.iter().filter(|entry| Some(entry.id.index) <= last) {

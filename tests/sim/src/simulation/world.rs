@@ -1,4 +1,4 @@
-//! One run, from the founding of a cluster to the final checks.
+//! Drives one simulation run, from bootstrapping the cluster to the final checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::supervisor::Supervisor;
 use super::trace::Events;
 use super::transactions::Transactions;
 
-/// A cluster, with its clients, its supervisor and its operator.
+/// The complete state of a simulation run: a cluster with its clients, supervisor and operator.
 pub struct World {
     pub(super) cluster: Cluster,
     pub(super) supervisor: Supervisor,
@@ -32,13 +32,14 @@ pub struct World {
     pub(super) background_work: BackgroundWork,
     pub(super) collections: Collections,
     pub(super) transactions: Transactions,
-    /// Whether the run ends with a failure among slow followers.
+    /// Whether the run ends with a failover test in which followers are slow.
     checks_failover: bool,
-    /// Whether it ends with a long failure during a replacement.
+    /// Whether the run ends with a long node outage during a replacement.
     has_second_fault: bool,
-    /// Whether it ends with corruption on all replicas.
+    /// Whether the run ends by corrupting all replicas of a shard and checking that they are
+    /// repaired.
     checks_repair: bool,
-    /// Stops the clients.
+    /// Set to make the clients stop.
     stop: Arc<AtomicBool>,
 }
 
@@ -60,7 +61,7 @@ impl World {
         }
     }
 
-    /// Fails with the first violated guarantee.
+    /// Runs the simulation to completion, or fails with the first violated guarantee.
     pub async fn run(&mut self) -> Result<(), String> {
         let grows = matches!(self.cluster.environment.sharding, Sharding::Growing(_));
         let mut others: Vec<MachineId> = self.cluster.members.iter().copied().collect();
@@ -73,7 +74,8 @@ impl World {
         let clients = self.send_clients();
         if grows {
             self.supervisor.join(&mut self.cluster, &others).await?;
-            // Faults begin while shards are split, but not before there are copies.
+            // Start injecting faults while shards are still splitting, but only once every shard is
+            // fully replicated.
             self.supervisor.await_none(&mut self.cluster, TIMEOUT, Cluster::without_copies).await?;
         }
         self.live_through().await?;
@@ -144,7 +146,7 @@ impl World {
         sent
     }
 
-    /// Injects faults for a while.
+    /// Injects random faults for 6 to 14 seconds of simulated time.
     async fn live_through(&mut self) -> Result<(), String> {
         let end = Instant::now() + self.cluster.random.millis(6_000..=14_000);
         let mut nemesis = Nemesis::begin(&mut self.cluster);
@@ -156,7 +158,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets a moment pass, in which the supervisor and the operator act.
+    /// Advances simulated time by one tick and lets the supervisor and the operator act.
     pub(super) async fn tick(&mut self) {
         let World { cluster, supervisor, operator, background_work, .. } = self;
         tokio::time::sleep(TICK).await;
@@ -166,7 +168,7 @@ impl World {
         background_work.tick(cluster);
     }
 
-    /// Ends all faults.
+    /// Ends all injected faults and restarts the machines that are down.
     async fn heal(&mut self) -> Result<(), String> {
         let World { cluster, supervisor, .. } = self;
         cluster.trace.note(format_args!("healing"));
@@ -174,7 +176,8 @@ impl World {
         cluster.environment.faulty_network.cut(BTreeSet::new());
         supervisor.recover(cluster, None).await;
         for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
-            // A store that was fenced stays so until it is opened again.
+            // Restart nodes whose store is fenced after a failure, because only reopening the store
+            // clears that state.
             let fenced = |machine: &Machine| {
                 machine.process().is_some_and(|process| process.running.server.failure().is_some())
             };
@@ -187,7 +190,8 @@ impl World {
     }
 }
 
-/// A machine that is starting, though its disk is intact.
+/// Describes a machine that has not finished starting even though its disk is intact, if there is
+/// one.
 fn starting(cluster: &Cluster) -> Option<String> {
     let mut intact = cluster.machines.values().filter(|it| !cluster.corrupt.contains_key(&it.id));
     intact.find(|it| it.is_starting()).map(|it| format!("machine {} does not start", it.id))

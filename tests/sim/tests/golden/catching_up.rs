@@ -1,4 +1,5 @@
-//! A follower that was away gets what it has missed, unless a snapshot is smaller.
+//! Tests that a follower returning from an outage is sent the log entries it missed, unless a
+//! snapshot would be smaller.
 
 use std::time::Duration;
 
@@ -11,15 +12,16 @@ use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 const MACHINES: [MachineId; 3] = [MachineId(1), MachineId(2), MachineId(3)];
 const ABSENT: MachineId = MachineId(3);
-/// Long enough for an election and two purges.
+/// A wait that is long enough for an election and two log purges.
 const A_WHILE: Duration = Duration::from_secs(10);
-/// The entries that a log keeps if no member lacks any, and those that are not worth a purge.
+/// Maximum number of entries in a log once all members have caught up: the retained tail, plus a
+/// remainder too small to trigger a purge.
 const TAIL: u64 = 1_064;
 
 struct Scene(ScriptedCluster);
 
 impl Scene {
-    /// One of three nodes misses so many writes.
+    /// Sets up three nodes, one of which is down while `writes` writes are committed.
     fn after_missing(writes: u64, value_bytes: usize) -> Scene {
         let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
         let plan = Plan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
@@ -42,7 +44,7 @@ impl Scene {
         self.0.inspect(machine, |server| look(&server.group(ShardId(1)).unwrap())).unwrap()
     }
 
-    /// Starts the absent node, and returns how many snapshots it has needed.
+    /// Restarts the absent node and returns the number of snapshots it needed to catch up.
     fn snapshots_to_catch_up(&mut self) -> Option<u64> {
         let missed = self.look(MACHINES[0], Group::applied);
         self.0.start(ABSENT).unwrap();

@@ -1,5 +1,6 @@
-//! No copy is dropped while its shard has too few, and no message advises that. The simulation
-//! checks each step; these tests have faults that its seeds lack.
+//! Tests that no replica is dropped while its shard is under-replicated, and that no message
+//! advises the operator to drop one. The simulation checks this at every step, and these tests add
+//! faults that its random seeds do not produce.
 
 use aryavarth::disk::sim::Random;
 use aryavarth::planted::{Planted, plant};
@@ -8,7 +9,7 @@ use aryavarth_sim::simulation::{LinkFault, MachineId};
 use super::recovery::{await_table, begin, check_keys, expect, perform, recover};
 use super::script::Session;
 
-/// Shard 1 is on nodes 1 to 3.
+/// Starts a cluster in which shard 1 is replicated on nodes 1 to 3.
 fn three_nodes() -> Session {
     let mut session = begin("!shards 1");
     perform(&mut session, "!start 2 3");
@@ -22,7 +23,7 @@ fn await_voters(session: &mut Session, voters: &str) {
     await_table(session, |table| table.contains(&line) && !table.contains("moves"));
 }
 
-/// Node 3 is off and removed, and node 4 has its place.
+/// Starts a cluster in which node 3 has crashed, been removed, and been replaced by node 4.
 fn with_a_removed_node() -> Session {
     let mut session = three_nodes();
     perform(&mut session, "!crash 3");
@@ -32,7 +33,8 @@ fn with_a_removed_node() -> Session {
     session
 }
 
-/// Node 2 is drained while the copy on node 3 is missing.
+/// Checks that draining node 2 waits while `fault` disables the replica on node 3, and completes
+/// after `remedy`.
 fn drain_waits_for(fault: &str, remedy: &str) {
     let mut session = three_nodes();
     perform(&mut session, &format!("!start 4; {fault}"));
@@ -71,7 +73,8 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     await_voters(&mut session, "1 2 5");
 }
 
-/// Sends `order`, and waits until shard 1 is being copied to node 4 over a narrow link.
+/// Sends the admin request `order` and waits until shard 1 is being copied to node 4 over a
+/// throttled link.
 fn begin_slow_copy(session: &mut Session, order: &str) {
     let write = format!("~> SET large {}", "x".repeat(20_000));
     expect(session, &write, "OK");
@@ -134,7 +137,7 @@ fn a_recovery_uses_the_directory_of_a_removed_node() {
         await_table(&mut session, |table| !table.contains("node 3"));
         await_voters(&mut session, "1 2 4");
         perform(&mut session, "!sleep 1000ms; !crash 1; !crash 2; !crash 4; !sleep 3000ms");
-        // At its second start, the node knows that it was removed.
+        // Start node 3 twice, so that on the second startup it already knows that it was removed.
         perform(&mut session, &format!("!start 3; !sleep 3000ms; !crash 3; !start 3; @{through}"));
         let plan = recover(&mut session);
         assert!(plan.contains("continues on node 3; its copy IS OUTDATED"), "{plan}");
@@ -179,7 +182,8 @@ fn an_erasure_that_does_not_wait_is_found() {
     the_second_survivor_of_a_recovery_keeps_its_copy();
 }
 
-/// A node fails at some moment of a repair. It returns, or is removed as lost.
+/// Crashes a node at a random point while replicas are being moved, and then either restarts it or
+/// removes it as lost.
 fn fail_during_a_repair(seed: u64) {
     let mut random = Random::new(seed);
     let mut session = begin(if random.chance(500) { "!shards 6" } else { "!growing 6" });

@@ -1,5 +1,6 @@
-//! Faults that do not end, with the timeouts of real nodes. While a majority can talk to each other,
-//! writes commit within a bound, every request gets an answer, and the status is true.
+//! Tests of persistent faults, using production timeouts. As long as a majority of nodes can
+//! communicate, writes must commit within a bounded time, every request must get a reply, and the
+//! reported status must be accurate.
 
 mod slow_followers;
 mod stalls;
@@ -52,7 +53,8 @@ impl Scene {
         self.machines.iter().copied().filter(|other| *other != machine).collect()
     }
 
-    /// Pins the leadership of the shard, so that the cluster keeps trying to give it back.
+    /// Transfers leadership of the shard to `to` and pins it there, so that the cluster keeps
+    /// trying to move it back after a failover.
     fn transfer(&self, to: MachineId) {
         let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: to.0 };
         self.cluster.request(self.leader(META_GROUP), transfer).unwrap();
@@ -60,7 +62,7 @@ impl Scene {
         assert_eq!(self.leader(SHARD), to);
     }
 
-    /// Gives a fault to the directions from a sender to a receiver for which `has_it` is true.
+    /// Applies `fault` to every one-way link for which `has_it(sender, receiver)` returns true.
     fn disturb(&self, fault: LinkFault, has_it: impl Fn(MachineId, MachineId) -> bool) {
         let all = self.machines.iter().flat_map(|from| self.machines.iter().map(|to| (*from, *to)));
         let links = all.filter(|(from, to)| has_it(*from, *to));
@@ -73,7 +75,8 @@ impl Scene {
         connection
     }
 
-    /// Sends a write of 3 kB. It has a deadline, so the leader needs the shared clock and time marks.
+    /// Sends a 3 kB write. The key has a TTL, so the leader also needs the shared clock and time
+    /// marks to serve it.
     fn write(&self, to: MachineId) -> ClientEnd {
         self.send(to, &format!("SET key {} EX 1000", "x".repeat(3_000)))
     }
@@ -87,7 +90,8 @@ impl Scene {
         }
     }
 
-    /// Sends a write to all nodes in each of so many seconds. All must be answered.
+    /// Sends a write to every node once a second for `seconds` seconds, and asserts that each one
+    /// gets a reply.
     #[track_caller]
     fn assert_answers(&self, seconds: u32) {
         let mut sent = Vec::new();
@@ -95,12 +99,13 @@ impl Scene {
             sent.extend(self.machines.iter().map(|to| self.write(*to)));
             self.cluster.wait(SECOND);
         }
-        // From now on, writes must succeed.
+        // The time allowed for recovery has passed, so writes must now succeed.
         assert_eq!(self.reply(&self.write(self.leader(SHARD))), "OK\n");
         sent.iter().for_each(|connection| _ = self.reply(connection));
     }
 
-    /// All writes through these nodes succeed for a while, and the nodes are ready.
+    /// Asserts that a series of writes through the given nodes all succeed and that the nodes
+    /// report being ready.
     #[track_caller]
     fn assert_writes(&self, through: &[MachineId]) {
         for machine in through.iter().cycle().take(12) {
@@ -133,7 +138,8 @@ impl Scene {
     }
 }
 
-/// The fault hits each of three nodes in turn: what it sends, what it receives, and both.
+/// Applies `fault` to each of three nodes in turn, on its outgoing links, its incoming links, and
+/// both.
 fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) {
     let scene = Scene::new(mode, 3, SECOND);
     scene.transfer(scene.others(scene.leader(META_GROUP))[0]);
@@ -198,7 +204,7 @@ fn a_leader_whose_round_trips_outlast_its_lease_is_replaced() {
 
 #[test]
 fn one_cut_link_is_a_risk_and_no_outage() {
-    // Of seven nodes, two do not vote in the meta group.
+    // The seven-node cluster includes two nodes that are not voters in the meta group.
     for (mode, machines) in [(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)] {
         let scene = Scene::new(mode, machines, SECOND);
         let has_replica = |machine: &MachineId| {

@@ -1,11 +1,12 @@
-//! The lease of a leader runs out while its machine is suspended.
+//! Tests that a leader's lease expires even while its machine is suspended.
 
 use aryavarth::planted::{Planted, plant};
 
 use super::recovery::{await_table, begin, expect, perform};
 
-/// The reply of a resumed leader for a key that its successor has changed. It is cut off, because any
-/// message of the new term would end its lease, too.
+/// Suspends a leader, changes a key through its successor, and returns what the old leader replies
+/// for that key once it resumes. The old leader stays partitioned, because any message from the new
+/// term would also end its lease.
 fn read_after_suspension() -> String {
     let mut session = begin("!shards 1");
     perform(&mut session, "!start 2 3");

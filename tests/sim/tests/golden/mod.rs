@@ -1,5 +1,5 @@
-//! Golden scripts of a cluster: `tests/scripts/*.txt` hold what is done to nodes and asked of them, and what they
-//! answer, as `redis-cli` shows it.
+//! Golden tests of a cluster. Each script in `tests/scripts/*.txt` lists actions on nodes and
+//! commands to send, along with the expected replies in the format of `redis-cli`.
 //!
 //! ```text
 //! # A remark.
@@ -12,8 +12,10 @@
 //! "jane doe"
 //! ```
 //!
-//! Machines are numbered in the order in which they join, and so are their nodes. Each script has a cluster of its own, in the simulation: time stands still but where something waits, and nothing
-//! happens by chance. Where what changes from run to run is not the matter, `<any>`, `<98..100>` and `<lines>` stand for it. Directives:
+//! Machines and their nodes are numbered in the order in which they join. Each script gets its own
+//! simulated cluster, in which time advances only during waits and no random faults occur. The
+//! placeholders `<any>`, `<98..100>` and `<lines>` match output that varies and is irrelevant to
+//! the test. The following directives are available:
 //!
 //! ```text
 //! !shards 3                      before the first node, as are these: its shards,

@@ -1,4 +1,5 @@
-//! The warnings and errors of simulated nodes. All nodes of a script run on its thread.
+//! Captures the warnings and errors logged by simulated nodes. A thread-local buffer suffices,
+//! because all nodes of a script run on the script's thread.
 
 use std::cell::RefCell;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ impl Write for LogOfThread {
     }
 }
 
-/// Begins an empty log for this thread.
+/// Starts capturing log output on this thread, discarding anything captured earlier.
 pub fn begin() {
     static SUBSCRIBED: Once = Once::new();
     SUBSCRIBED.call_once(|| {
@@ -32,7 +33,7 @@ pub fn begin() {
     LOG.take();
 }
 
-/// The lines that contain `text`.
+/// Returns the captured log lines that contain `text`.
 pub fn lines_with(text: &str) -> String {
     let log = LOG.with_borrow(|log| String::from_utf8_lossy(log).into_owned());
     log.split_inclusive('\n').filter(|line| line.contains(text)).map(str::trim_start).collect()

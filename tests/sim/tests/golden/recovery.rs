@@ -1,4 +1,5 @@
-//! A recovery succeeds whenever the nodes were lost, and wherever a crash interrupts it.
+//! Tests that cluster recovery succeeds no matter when the nodes were lost or at which point a
+//! crash interrupts it.
 
 use aryavarth::disk::sim::Random;
 use aryavarth_sim::simulation::MachineId;
@@ -28,7 +29,7 @@ pub fn await_table(session: &mut Session, holds: impl Fn(&str) -> bool) {
     assert!(has_come, "{}", session.perform("!table"));
 }
 
-/// One node with all keys.
+/// Starts a single-node cluster with the given settings and writes all test keys.
 pub fn begin(settings: &str) -> Session {
     let mut session = Session::new();
     perform(&mut session, &format!("{settings}; !routing forward; !start 1"));
@@ -36,7 +37,7 @@ pub fn begin(settings: &str) -> Session {
     session
 }
 
-/// Recovers if that is needed, and returns the plan.
+/// Requests a recovery plan, confirms it if there is anything to recover, and returns it.
 pub fn recover(session: &mut Session) -> String {
     let plan = session.perform("!recover");
     eprintln!("{plan}");
@@ -46,7 +47,8 @@ pub fn recover(session: &mut Session) -> String {
     plan
 }
 
-/// Asserts that exactly those keys are lost of which the plan says so, and that all can be written.
+/// Asserts that the lost keys are exactly those that `plan` declares lost, and that every key is
+/// writable.
 pub fn check_keys(session: &mut Session, plan: &str) {
     for key in KEYS {
         let slot = Slot::of(key.to_string().as_bytes()).number();
@@ -66,7 +68,7 @@ fn crash_at_disk_calls(step: usize) {
         perform(&mut session, "!start 2 3; !sleep 5000ms; !crash 1; !crash 2; @3");
         assert!(session.perform("!recover").contains("continues on node 3"));
         let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
-        // The next calls are those of the recovery, if an idle node makes none.
+        // Assuming that an idle node makes no disk calls, the next ones belong to the recovery.
         disk.crash_at(disk.calls() + call);
         session.perform("!confirm");
         let is_interrupted = disk.is_crashed();
@@ -91,7 +93,8 @@ fn a_recovery_can_be_repeated_after_a_crash_at_any_disk_call() {
     crash_at_disk_calls(1);
 }
 
-/// Nodes are lost while shards move and split. The survivors were cut off for a while before.
+/// Loses several nodes while shards are moving and splitting, then recovers the cluster. The
+/// survivors are partitioned from those nodes beforehand.
 fn lose_nodes_of_a_growing_cluster(seed: u64) {
     let mut random = Random::new(seed);
     let mut session = begin(&format!("!growing 8; !factor {}", random.pick(&[3, 3, 5])));
@@ -140,7 +143,8 @@ fn a_growing_cluster_is_recovered_under_further_seeds() {
     (2..60).for_each(lose_nodes_of_a_growing_cluster);
 }
 
-/// The leader is lost at several moments of a snapshot, and the survivor restarts before the recovery.
+/// Loses the leader at various points during a snapshot transfer, and restarts the survivor before
+/// recovering the cluster.
 #[test]
 fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
     let new = "n".repeat(1500);
@@ -166,7 +170,8 @@ fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
     assert!(outcomes.iter().all(|(new, warns)| *new == 0 || *warns), "{outcomes:?}");
 }
 
-/// Waits until these machines have ended because of a recovery. They do not start again.
+/// Waits until `machines` have exited because a recovery excluded them, and checks that they refuse
+/// to restart.
 fn expect_fenced(session: &mut Session, machines: &[u64]) {
     let notice = "the cluster was recovered without node <any>";
     machines.iter().for_each(|it| expect(session, &format!("~!ended {it}"), notice));
@@ -174,8 +179,8 @@ fn expect_fenced(session: &mut Session, machines: &[u64]) {
     machines.iter().for_each(|it| expect(session, &format!("!start {it}"), notice));
 }
 
-/// Nodes 4 and 5 are recovered, while the others are cut off, have removed them, and have admitted
-/// node 6. Returns the plan, too.
+/// Creates a split brain: nodes 4 and 5 are recovered on their own, while the other side of the
+/// partition has removed them and admitted node 6. Returns the session and the recovery plan.
 fn two_halves() -> (Session, String) {
     let mut session = begin("!shards 1");
     perform(&mut session, "!start 2 3; !sleep 3000ms; !start 4 5; !sleep 4000ms; !cut 1 2 3 | 4 5");
@@ -210,7 +215,7 @@ fn lost_nodes_that_have_ended_do_not_start_without_the_survivors() {
     let mut session = begin("!shards 1");
     perform(&mut session, "!start 2 3; !sleep 3000ms; !crash 2; !cut 1 | 3");
     recover(&mut session);
-    // Node 2 learns of the recovery at its start, and node 3 later.
+    // Node 2 learns of the recovery at startup, and node 3 once the partition heals.
     let notice = "the cluster was recovered without node <any>";
     expect(&mut session, "!start 2", notice);
     perform(&mut session, "!repair");
@@ -228,7 +233,7 @@ fn of_two_recovered_parts_the_smaller_one_ends() {
     perform(&mut session, "@1");
     let plan = recover(&mut session);
     assert!(!plan.contains(NOTHING));
-    // At their start, the nodes of the larger part learn that the other has excluded them.
+    // At startup, the nodes of the larger partition learn that the smaller one has excluded them.
     perform(&mut session, "!crash 1; !crash 2; !repair; !start 1 2; !sleep 15000ms");
     expect_fenced(&mut session, &[3]);
     check_keys(&mut session, &plan);

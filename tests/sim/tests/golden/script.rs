@@ -1,4 +1,4 @@
-//! A script on its way: its lines, one by one, and what they get.
+//! The interpreter for golden scripts, which executes them line by line and collects the output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,22 +15,23 @@ use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
 
 use super::node_logs;
 
-/// How often what is asked again and again is asked at most, and how long it waits in between.
+/// Maximum number of attempts for a script line that is retried. `BETWEEN` is the delay between
+/// attempts.
 const TRIES: u32 = 200;
 const BETWEEN: Duration = Duration::from_millis(100);
-/// Ends the attempts earlier if each of them waits for long.
+/// Overall time limit for retrying a line, which matters when each attempt is slow.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Session {
     plan: Plan,
     cluster: Option<ScriptedCluster>,
     connections: BTreeMap<String, Connection>,
-    /// The name of the connection in use: its machine, and what else it is called.
+    /// The name of the current connection: a machine number, optionally followed by a label.
     current: String,
-    /// The code of the last plan of a recovery.
+    /// The confirmation code of the most recent recovery plan.
     code: String,
     images: BTreeMap<MachineId, SimDisk>,
-    /// The longest wait for a reply.
+    /// The highest request latency since the last `!slowest` directive.
     slowest: Duration,
 }
 
@@ -39,7 +40,7 @@ struct Connection {
     received: Vec<u8>,
 }
 
-/// The script with what its lines get now.
+/// Runs a script and returns its text with the actual output in place of the expected output.
 pub fn run(script: &str) -> String {
     node_logs::begin();
     let mut session = Session::new();
@@ -71,7 +72,8 @@ impl Session {
         }
     }
 
-    /// What a line that is no reply gets.
+    /// Executes a command or directive and returns its output. A line starting with `~` is retried
+    /// until the output matches `expected`.
     pub fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
         let (line, tries) = match line.strip_prefix('~') {
             Some(line) => (line, TRIES),
@@ -188,7 +190,7 @@ impl Session {
                 let (text, before) = text
                     .split_once(" -")
                     .map_or((text, 0_u64), |(text, before)| (text, number(before)));
-                // The header of a segment stays intact.
+                // Clamp the offset so that the segment header stays intact.
                 let start = |at: u64| at.saturating_sub(before).max(at.min(64));
                 let zeros = |at: u64| vec![0; (at - start(at)) as usize + text.len()];
                 let places =
@@ -262,14 +264,14 @@ impl Session {
         self.cluster.get_or_insert_with(|| ScriptedCluster::new(self.plan))
     }
 
-    /// Starts nodes; returns what keeps them from it.
+    /// Starts the given nodes and returns the error messages of those that fail to start.
     fn start(&mut self, machines: BTreeSet<MachineId>) -> String {
         let outcomes = machines.into_iter().map(|machine| self.cluster().start(machine));
         let wrong = outcomes.filter_map(Result::err).map(|why| format!("{why}\n"));
         wrong.collect()
     }
 
-    /// Asks the node in use for what an operator wants.
+    /// Sends an admin request to the current node and formats the outcome.
     fn request(&mut self, request: &str) -> String {
         let of = self.machine();
         match self.cluster().request(of, read_request(request)) {
@@ -299,7 +301,7 @@ impl Session {
         self.cluster().crash(MachineId(number(machine)), plan);
     }
 
-    /// Sends a request on the connection in use, and waits for the reply.
+    /// Sends a request on the current connection and waits for the reply.
     fn call(&mut self, words: &[Vec<u8>]) -> Reply {
         let sent = self.cluster().now();
         let reply = if self.send(words) { self.reply() } else { Reply::Closed };
@@ -308,8 +310,8 @@ impl Session {
         reply
     }
 
-    /// Sends a request on the connection in use, which is opened if there is none. Returns whether
-    /// the node runs.
+    /// Sends a request on the current connection, opening it if necessary. Returns `false` if the
+    /// node is not running.
     fn send(&mut self, words: &[Vec<u8>]) -> bool {
         let machine = self.machine();
         let cluster = self.cluster.get_or_insert_with(|| ScriptedCluster::new(self.plan));
@@ -325,7 +327,7 @@ impl Session {
         true
     }
 
-    /// Waits for the next reply on the connection in use.
+    /// Waits for the next reply on the current connection.
     fn reply(&mut self) -> Reply {
         let cluster = self.cluster.as_mut().expect("a request was sent");
         let connection = self.connections.get_mut(&self.current).expect("a request was sent");
@@ -336,7 +338,8 @@ impl Session {
             match cluster.receive(&connection.end) {
                 Ok(bytes) => connection.received.extend(bytes),
                 Err(nothing) => {
-                    // What comes later is of no use: it would be taken for another answer.
+                    // Drop the connection, because a late reply would be mistaken for the reply to
+                    // the next request.
                     self.connections.remove(&self.current);
                     return match nothing {
                         NoReply::Closed => Reply::Closed,

@@ -1,4 +1,4 @@
-//! A transfer of all shards outlasts the leader of the meta group.
+//! Tests that a leadership transfer of all shards continues after the meta group's leader fails.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A client of a cluster. It reports whether each request was executed, was not, or may have been.
+//! A cluster client that reports whether each request was executed, was not executed, or has an
+//! unknown outcome.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,10 +9,10 @@ use crate::reply::Reply;
 use crate::wait::TIMEOUT;
 use crate::watch::check_processes;
 
-/// How long an impatient client searches for a node that answers.
+/// How long a client with short timeouts keeps searching for a responsive node.
 const SEARCH: Duration = Duration::from_secs(15);
 
-/// Which nodes a client asks.
+/// Determines which nodes a client sends its requests to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Habit {
     /// The client follows redirects, and tries other nodes until one answers.
@@ -30,7 +31,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// A client that searches for a node that answers.
+/// A cluster client that retries on other nodes until one of them replies.
 pub struct Client {
     habit: Habit,
     open: fn(&str) -> io::Result<Connection>,
@@ -41,7 +42,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that waits for slow nodes.
+    /// Creates a client with long timeouts, which waits for slow nodes.
     pub fn new(addresses: Vec<String>) -> Client {
         Client {
             habit: Habit::Follows,
@@ -53,12 +54,13 @@ impl Client {
         }
     }
 
-    /// A client that leaves a silent node after a few seconds, as the node may be frozen or cut off.
+    /// Creates a client that gives up on a silent node after a few seconds, because the node may be
+    /// frozen or partitioned.
     pub fn impatient(addresses: Vec<String>) -> Client {
         Client { open: Connection::probe, search: SEARCH, ..Client::new(addresses) }
     }
 
-    /// An impatient client of one node.
+    /// Creates a client with short timeouts that only ever talks to the node at `address`.
     pub fn of(address: String) -> Client {
         Client { habit: Habit::Stays, ..Client::impatient(vec![address]) }
     }
@@ -70,7 +72,8 @@ impl Client {
         Ok(&mut self.connection.as_mut().unwrap().1)
     }
 
-    /// Sends a request, and retries while that is safe.
+    /// Sends a request, retrying only as long as it is certain that the request has not been
+    /// executed.
     pub fn ask(&mut self, words: &[&str]) -> Outcome {
         let since = Instant::now();
         let mut address = match &self.connection {
@@ -79,7 +82,7 @@ impl Client {
         };
         while since.elapsed() < self.search {
             match self.connect(&address).map(|connection| connection.ask(words)) {
-                // The request was not sent.
+                // Connecting failed, so the request was not sent and is safe to retry.
                 Err(_) => {
                     self.connection = None;
                     address = self.another();

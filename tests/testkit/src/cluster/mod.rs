@@ -1,4 +1,4 @@
-//! A cluster whose nodes are processes on this machine.
+//! A test cluster whose nodes run as child processes on this machine.
 
 mod client;
 mod network;
@@ -20,30 +20,34 @@ use crate::ports::free_port;
 use crate::process::{Log, Process, end_with_thread, isolated, program};
 use crate::wait::{TIMEOUT, poll};
 
-/// The ports of nodes that have a machine of their own.
+/// The client port of a node that runs in its own network namespace. `PEER_PORT` is the matching
+/// port for other nodes.
 pub const CLIENT_PORT: u16 = 6379;
 pub const PEER_PORT: u16 = 16379;
 
-/// Where a node is, and its process while it runs.
+/// A node's addresses and settings, and its process while it is running.
 struct Site {
     client: String,
     peer: String,
-    /// Arguments that only this node has.
+    /// Extra command-line arguments for this node only.
     settings: Vec<String>,
     process: Option<Process>,
 }
 
-/// The `cluster-timeout` of the nodes, in seconds. A leader that is silent for half of it stays.
-/// A failover takes up to twice as long, and the balancer waits three times as long.
+/// The `cluster-timeout` setting of the nodes, in seconds. A leader can be silent for half this
+/// time without being replaced. A failover takes up to twice the timeout, and the balancer waits
+/// for three times the timeout.
 #[derive(Clone, Copy, Debug)]
 pub enum Timeouts {
-    /// The default of the product, for a test that judges it or accepts elections at any time.
+    /// The production default, for tests that evaluate this default or tolerate elections at any
+    /// time.
     Shipped = 1,
-    /// For a test that waits for many timeouts, or whose servers are optimised.
+    /// A short timeout, for tests that wait for many timeouts or that run optimised servers.
     Short = 3,
-    /// For a test that waits for a failover or for the balancer.
+    /// A medium timeout, for tests that wait for a failover or for the balancer.
     Medium = 5,
-    /// The maximum, and the default of tests: a busy machine causes no election.
+    /// The maximum timeout. Tests use it by default, so that a busy machine does not trigger
+    /// elections.
     Long = 10,
 }
 
@@ -53,34 +57,36 @@ fn command_of(addresses: &str, words: &[&str]) -> Command {
     command
 }
 
-/// A cluster, whose nodes are numbered from 0.
+/// A cluster of server processes for tests. Its nodes are numbered from 0.
 pub struct TestCluster {
     sites: Vec<Site>,
-    /// From the beginning; none if it is to grow.
+    /// The initial number of shards, or `None` if shards are split as the cluster grows.
     shards: Option<u16>,
     lost_after: &'static str,
     timeouts: Timeouts,
     settings: &'static [&'static str],
-    /// The setting `join` of all nodes. Without it, the first node founds the cluster.
+    /// The `join` setting for all nodes. If it is `None`, the first node bootstraps the cluster.
     join: Option<String>,
-    /// Replaces the cluster version of the build.
+    /// Overrides the cluster version that is compiled into the server.
     cluster_version: Option<u16>,
     host: String,
     network: Option<Network>,
-    /// Where the certificates of the nodes are, if they talk over TLS.
+    /// The directory containing the nodes' certificates, if they communicate over TLS.
     certificates: Option<PathBuf>,
     directory: TempDir,
 }
 
 impl TestCluster {
-    /// So many nodes on this machine, once all have their replicas. None is taken for dead.
+    /// Starts `count` nodes on this machine and waits until all replicas are in place. Silent nodes
+    /// are never declared lost.
     pub fn start(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
         TestCluster::plan(count, shards).begun()
     }
 
-    /// The same, before any of them has started.
+    /// Prepares a cluster of `count` nodes without starting any of them.
     pub fn plan(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
-        // An address for each cluster: the ports of one cannot be taken by another's connections.
+        // Give each cluster its own loopback address, so that another cluster's connections cannot
+        // take its ports.
         static NEXT: AtomicU16 = AtomicU16::new(0);
         let number = NEXT.fetch_add(1, Ordering::SeqCst);
         let host = format!("127.0.{}.{}", 77 + std::process::id() % 100, 10 + number % 240);
@@ -107,40 +113,43 @@ impl TestCluster {
         self
     }
 
-    /// Who is silent for so long is dead for good.
+    /// Sets how long a node may be silent before it is declared permanently lost.
     pub fn losing_after(mut self, lost_after: &'static str) -> TestCluster {
         self.lost_after = lost_after;
         self
     }
 
-    /// Nodes have these arguments, too.
+    /// Sets extra command-line arguments for all nodes.
     pub fn with(mut self, settings: &'static [&'static str]) -> TestCluster {
         self.settings = settings;
         self
     }
 
-    /// Nodes that start from now on have this `join`, and none has `--init`.
+    /// Sets the `join` setting for nodes that start from now on. While it is set, no node gets
+    /// `--init`.
     pub fn set_join(&mut self, join: Option<String>) {
         self.join = join;
     }
 
-    /// Nodes that start from now on act as a release with this cluster version.
+    /// Makes nodes that start from now on behave like a release with the given cluster version.
     pub fn set_cluster_version(&mut self, version: u16) {
         self.cluster_version = Some(version);
     }
 
-    /// One node has these arguments, too.
+    /// Adds extra command-line arguments for one node.
     pub fn configure(&mut self, node: usize, settings: &[&str]) {
         self.sites[node].settings.extend(settings.iter().map(|word| (*word).to_owned()));
     }
 
-    /// Nodes talk over TLS. In the directory are, of node 0, `0.pem`, `0.key` and `0.ca`.
+    /// Makes the nodes communicate over TLS. `directory` must contain `0.pem`, `0.key` and `0.ca`
+    /// for node 0, and likewise for each other node.
     pub fn secured_by(mut self, directory: &Path) -> TestCluster {
         self.certificates = Some(directory.to_owned());
         self
     }
 
-    /// Each node is on a machine of its own, while this thread is outside of them.
+    /// Runs each node in its own namespace of `network`, while the test thread stays in the outer
+    /// namespace.
     pub fn on(mut self, network: Network) -> TestCluster {
         for (node, site) in self.sites.iter_mut().enumerate() {
             let host = network.address(node);
@@ -151,7 +160,7 @@ impl TestCluster {
         self
     }
 
-    /// All of its nodes have started and have their replicas.
+    /// Starts all nodes and waits until all replicas are in place.
     pub fn begun(mut self) -> TestCluster {
         (0..self.sites.len()).for_each(|node| self.run(node));
         self.await_healthy();
@@ -162,7 +171,7 @@ impl TestCluster {
         self.network.as_ref().unwrap()
     }
 
-    /// Runs something where clients are.
+    /// Runs `work` on a new thread in the clients' network namespace.
     pub fn spawn(&self, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
         let outside = self.network.as_ref().map(Network::outside);
         std::thread::spawn(move || {
@@ -173,7 +182,8 @@ impl TestCluster {
         })
     }
 
-    /// A place for one more node. Other nodes find it at a host of its own, as if it had a machine to itself.
+    /// Allocates addresses for one more node. Its peer address gets a distinct IP, as if the node
+    /// had its own machine.
     fn add_site(&mut self) {
         let own_host = self.host.replacen(".0.", &format!(".{}.", self.sites.len() + 1), 1);
         let address = |host: &str| format!("{host}:{}", free_port(host));
@@ -182,19 +192,21 @@ impl TestCluster {
         self.sites.push(Site { client, peer, settings: Vec::new(), process: None });
     }
 
-    /// Gives all nodes, of which none runs, other addresses.
+    /// Assigns new addresses to all nodes, which must be stopped.
     pub fn move_all(&mut self) {
         let before = self.sites.len();
         (0..before).for_each(|_| self.add_site());
         self.sites.drain(..before);
     }
 
-    /// What starts a node in a directory, at these addresses of clients and of other nodes.
+    /// Builds the command that runs a node with the given data directory, client address and peer
+    /// address.
     pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
         let mut command = isolated(&program("aryavarth"));
         command
             .args(["serve", "--cluster"])
-            // A variable, so that an option of one node can override it.
+            // Use an environment variable, so that an individual node can override it with a
+            // command-line option.
             .env("ARYAVARTH_ADMIN_ADDRESS", "")
             .env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", self.timeouts as u8))
             .args(["--node-lost-after", self.lost_after])
@@ -215,8 +227,8 @@ impl TestCluster {
         command
     }
 
-    /// Starts a node, which founds the cluster if it is the first and joins it otherwise; or goes on. Returns once it
-    /// listens.
+    /// Starts a node and waits until it accepts connections. A node with existing data resumes.
+    /// Otherwise the first node bootstraps the cluster and the others join it.
     pub fn run(&mut self, node: usize) {
         let before = self.count_in_log(node, "serving version");
         self.start_process(node);
@@ -228,7 +240,7 @@ impl TestCluster {
         self.sites[node].process = Some(process);
     }
 
-    /// The same, and returns at once.
+    /// Starts a node's process without waiting for it to accept connections.
     pub fn start_process(&mut self, node: usize) {
         let site = &self.sites[node];
         let mut command = self.serve(&self.store(node), &site.client, &site.peer);
@@ -255,7 +267,8 @@ impl TestCluster {
         self.sites[node].process = Some(process.unwrap());
     }
 
-    /// Starts a single server with the directory and the address of a node. Returns once it listens.
+    /// Starts a standalone server with a node's directory and address, and waits until it accepts
+    /// connections.
     pub fn start_single(&self, node: usize, settings: &[&str]) -> Process {
         let words = ["serve", "--admin-address", "", "--dir"];
         let mut command = command_of(self.address(node), &words);
@@ -266,12 +279,13 @@ impl TestCluster {
         process
     }
 
-    /// Starts a command of [`serve`](TestCluster::serve), with the log of a node. Returns at once.
+    /// Spawns a command built by [`serve`](TestCluster::serve), logging to the log file of `node`.
+    /// Returns immediately.
     pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
         Process::spawn(command, &self.log_file(node)).unwrap()
     }
 
-    /// Starts one more node on this machine; its number.
+    /// Starts an additional node on this machine and returns its number.
     pub fn add(&mut self) -> usize {
         self.add_site();
         self.run(self.sites.len() - 1);
@@ -286,7 +300,7 @@ impl TestCluster {
         Log(self.directory.path().join(format!("node-{node}.log")))
     }
 
-    /// What a node has logged.
+    /// Returns everything that a node has logged so far.
     pub fn log(&self, node: usize) -> String {
         if let Some(process) = &self.sites[node].process {
             process.await_queued_log_lines();
@@ -294,12 +308,12 @@ impl TestCluster {
         self.log_file(node).text()
     }
 
-    /// How often a node has logged this.
+    /// Returns how many times `what` occurs in a node's log.
     pub fn count_in_log(&self, node: usize, what: &str) -> usize {
         self.log(node).matches(what).count()
     }
 
-    /// Waits until a node has logged this at least `times` times.
+    /// Waits until `what` occurs at least `times` times in a node's log.
     #[track_caller]
     pub fn await_log(&self, node: usize, what: &str, times: usize) {
         let found = poll(TIMEOUT, || (self.count_in_log(node, what) >= times).then_some(()));
@@ -322,12 +336,12 @@ impl TestCluster {
         (0..self.sites.len()).filter(|node| self.sites[*node].process.is_some())
     }
 
-    /// Where clients reach the nodes that run.
+    /// Returns the client addresses of the running nodes.
     pub fn running(&self) -> Vec<String> {
         self.live().map(|node| self.address(node).to_owned()).collect()
     }
 
-    /// The number of a node's process.
+    /// Returns the process ID of a running node.
     pub fn process(&self, node: usize) -> String {
         self.sites[node].process.as_ref().unwrap().id().to_string()
     }
@@ -336,45 +350,48 @@ impl TestCluster {
         self.sites[node].process.as_ref().unwrap().signal(signal);
     }
 
-    /// The present process of a node may end by itself, as after its removal.
+    /// Allows a node's current process to exit on its own without failing the test, for example
+    /// after the node is removed.
     pub fn allow_exit(&self, node: usize) {
         self.sites[node].process.as_ref().unwrap().allow_exit();
     }
 
-    /// Ends a node without a word.
+    /// Kills a node's process without a graceful shutdown.
     pub fn kill(&mut self, node: usize) {
         drop(self.sites[node].process.take().unwrap());
     }
 
-    /// Asks a node to end; its exit code.
+    /// Sends `SIGTERM` to a node, waits for it to exit, and returns its exit code.
     pub fn stop(&mut self, node: usize) -> Option<i32> {
         self.signal(node, "-TERM");
         self.await_end(node)
     }
 
-    /// Whether a node has ended by itself, which the test must have allowed.
+    /// Returns whether a node has exited on its own. The test must have called `allow_exit` first.
     pub fn has_ended(&mut self, node: usize) -> bool {
         let process = self.sites[node].process.as_mut();
         process.is_some_and(|process| process.status().is_some())
     }
 
-    /// Waits until a node has ended by itself; its exit code.
+    /// Waits for a node to exit and returns its exit code.
     pub fn await_end(&mut self, node: usize) -> Option<i32> {
         let status = self.sites[node].process.take().unwrap().await_end();
         status.unwrap_or_else(|| panic!("node {node} does not end: {}", self.log(node))).code()
     }
 
-    /// `aryavarth …` with the address of a node.
+    /// Builds an `aryavarth` command with the given arguments that connects to `node`.
     pub fn command(&self, node: usize, words: &[&str]) -> Command {
         TestCluster::command_at(self.address(node), words)
     }
 
-    /// `aryavarth …` with these addresses, separated by commas.
+    /// Builds an `aryavarth` command with the given arguments that connects to a comma-separated
+    /// list of addresses.
     pub fn command_at(addresses: &str, words: &[&str]) -> Command {
         command_of(addresses, words)
     }
 
-    /// Runs `aryavarth cluster …` as an operator, by way of a node: its exit code, and what it said.
+    /// Runs an `aryavarth cluster` subcommand against a node, and returns its exit code and
+    /// combined output.
     pub fn operate(&self, node: usize, words: &[&str]) -> (Option<i32>, String) {
         let output = self.command(node, &[&["cluster"], words].concat()).output().unwrap();
         let said = [output.stdout, output.stderr].concat();

@@ -1,4 +1,5 @@
-//! Machines of a test's own: network namespaces, joined by a bridge in one more.
+//! Emulates separate machines for a test with network namespaces, which are connected by a bridge
+//! in an additional namespace.
 //!
 //! ```text
 //!  ┌ host 0 ────────────┐   ┌ outside ─────────────────────────────┐   ┌ host 1 ────────────┐
@@ -7,9 +8,9 @@
 //!                           └──────────────────────────────────────┘
 //! ```
 //!
-//! The machine's own interfaces are not touched. A link is cut, in one direction, by a false hardware
-//! address of the receiver: what is sent is lost without a word, as on a real network, where a
-//! `blackhole` route would return an error to the sender at once.
+//! The real machine's interfaces are left untouched. To cut one direction of a link, the sender is
+//! given a bogus MAC address for the receiver. Its packets are then dropped silently, as on a real
+//! network, whereas a `blackhole` route would return an error to the sender immediately.
 
 use std::fs::File;
 use std::io::Write;
@@ -24,17 +25,18 @@ use super::proxies::Lines;
 
 const PREFIX: &str = "aryavarth-test";
 
-/// A namespace, by its name; or the one the test was started in.
+/// A network namespace, identified by its name.
 #[derive(Clone)]
 pub struct Namespace(String);
 
 impl Namespace {
-    /// Moves this thread, and what it starts, into it.
+    /// Moves the current thread into this namespace. Threads and processes that it spawns
+    /// afterwards inherit the namespace.
     pub fn enter(&self) {
         enter(&File::open(Path::new("/run/netns").join(&self.0)).unwrap());
     }
 
-    /// Runs `ip` in it, with these commands.
+    /// Runs a batch of `ip` commands in this namespace.
     pub fn ip(&self, commands: &str) {
         ip(&["-n", &self.0], commands)
             .unwrap_or_else(|why| panic!("{}: {why}: {commands}", self.0));
@@ -45,7 +47,7 @@ fn enter(namespace: &File) {
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
 }
 
-/// Runs `ip` with a batch of commands. The error is what it said.
+/// Runs `ip` with a batch of commands. On failure, returns its error output.
 fn ip(options: &[&str], commands: &str) -> Result<(), String> {
     let spawned = Command::new("ip")
         .args(options)
@@ -55,19 +57,20 @@ fn ip(options: &[&str], commands: &str) -> Result<(), String> {
         .stderr(Stdio::piped())
         .spawn();
     let mut child = spawned.map_err(|error| error.to_string())?;
-    // It may have ended without reading.
+    // Ignore write errors, because `ip` may have exited without reading its input.
     let _ = child.stdin.take().unwrap().write_all(commands.as_bytes());
     let output = child.wait_with_output().unwrap();
     let said = || String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() { Ok(()) } else { Err(said()) }
 }
 
-/// So many machines and what joins them. The thread that made it is outside of them while it lives.
+/// A set of emulated machines and the bridge that connects them. The creating thread stays in the
+/// bridge's namespace until the network is dropped.
 pub struct Network {
     name: String,
     hosts: usize,
     home: File,
-    /// What nodes say to one another goes through these, if there are any.
+    /// The fault-injecting proxies that carry the traffic between nodes, if enabled.
     pub lines: Option<Lines>,
 }
 
@@ -86,7 +89,8 @@ impl Network {
         network
     }
 
-    /// As [`new`](Network::new), with [`Lines`] between the nodes, which can be disturbed.
+    /// Creates a network like [`new`](Network::new), but routes the traffic between nodes through
+    /// [`Lines`] so that faults can be injected.
     pub fn with_lines(hosts: usize) -> Network {
         let mut network = Network::new(hosts);
         network.lines = Some(Lines::lay(&network, hosts));
@@ -114,12 +118,13 @@ impl Network {
         }
     }
 
-    /// Where clients are, and everything else that is on no node's machine.
+    /// Returns the namespace of the clients and of everything else that does not run on a node's
+    /// machine.
     pub fn outside(&self) -> Namespace {
         Namespace(self.name.clone())
     }
 
-    /// A node's machine.
+    /// Returns the namespace that emulates a node's machine.
     pub fn host(&self, host: usize) -> Namespace {
         Namespace(format!("{}-{host}", self.name))
     }
@@ -128,7 +133,7 @@ impl Network {
         format!("10.77.0.{}", host + 1)
     }
 
-    /// Runs something in a namespace; this thread is outside again afterwards.
+    /// Runs `work` inside `namespace`, then moves the current thread back to the outer namespace.
     pub fn inside<T>(&self, namespace: &Namespace, work: impl FnOnce() -> T) -> T {
         namespace.enter();
         let result = work();
@@ -136,7 +141,7 @@ impl Network {
         result
     }
 
-    /// What one sends to another is lost from now on.
+    /// Starts silently dropping all packets from machine `from` to machine `to`.
     pub fn cut(&self, from: usize, to: usize) {
         self.host(from).ip(&format!(
             "neigh replace {} lladdr 02:00:00:00:00:00 dev eth0 nud permanent\n",
@@ -144,12 +149,12 @@ impl Network {
         ));
     }
 
-    /// It arrives again.
+    /// Restores packet delivery from machine `from` to machine `to`.
     pub fn repair(&self, from: usize, to: usize) {
         self.host(from).ip(&format!("neigh del {} dev eth0\n", self.address(to)));
     }
 
-    /// Cuts both directions between these pairs.
+    /// Cuts the link between each pair of machines in both directions.
     pub fn part(&self, pairs: &[(usize, usize)]) {
         for (one, other) in pairs {
             self.cut(*one, *other);
@@ -157,7 +162,7 @@ impl Network {
         }
     }
 
-    /// Repairs them.
+    /// Restores the link between each pair of machines in both directions.
     pub fn join(&self, pairs: &[(usize, usize)]) {
         for (one, other) in pairs {
             self.repair(*one, *other);
@@ -165,19 +170,20 @@ impl Network {
         }
     }
 
-    /// From now on, the packets of a machine are lost if they have more than `mtu` bytes.
+    /// Starts dropping a machine's packets if they are larger than `mtu` bytes.
     pub fn set_mtu(&self, host: usize, mtu: u32) {
-        // The kernel does not check the length of packets that it has yet to split.
+        // Disable segmentation offload, because the kernel does not check the size of packets that
+        // it has yet to segment.
         (0..self.hosts).for_each(|host| self.host(host).ip("link set eth0 gso_max_segs 1\n"));
         self.outside().ip(&format!("link set port{host} mtu {mtu}\n"));
     }
 
-    /// Takes a machine off the bridge, for clients too.
+    /// Disconnects a machine from the bridge, so that neither nodes nor clients can reach it.
     pub fn unplug(&self, host: usize) {
         self.outside().ip(&format!("link set port{host} down\n"));
     }
 
-    /// Puts it back.
+    /// Reconnects a machine to the bridge after `unplug`.
     pub fn plug(&self, host: usize) {
         self.outside().ip(&format!("link set port{host} up\n"));
     }
@@ -185,7 +191,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Its threads are gone before the namespaces are.
+        // Stop the proxy threads before deleting the namespaces that they use.
         self.lines = None;
         enter(&self.home);
         for host in 0..self.hosts {
@@ -195,7 +201,8 @@ impl Drop for Network {
     }
 }
 
-/// Removes what runs have left that were killed: namespaces, and the nodes in them.
+/// Removes the namespaces left behind by killed test runs, and kills any nodes still running in
+/// them.
 fn sweep() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -1,11 +1,12 @@
-//! Lines between nodes that can be late, narrow, dead, broken or noisy: proxies of TCP.
+//! TCP proxies between nodes that can delay, throttle, stall, break or corrupt connections.
 //!
 //! ```text
 //!  node 0 ─dials node 1─▶ 10.77.0.2 on its own loopback ═ line 0→1 ═▶ outside ─▶ the real 10.77.0.2: node 1
 //! ```
 //!
-//! On each machine the addresses of the others are its own, and a proxy listens there. Nodes know nothing
-//! of it. A line carries what one node asks another and the answers.
+//! Each machine assigns the other machines' addresses to its own loopback interface and runs a
+//! proxy on them, so the proxies are transparent to the nodes. Each proxied link ("line" in the
+//! diagram) carries the requests from one node to another and their responses.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -18,45 +19,47 @@ use std::time::{Duration, Instant};
 use super::PEER_PORT;
 use super::network::{Namespace, Network};
 
-/// How often a proxy looks whether something has changed.
+/// Interval at which a proxy polls for new connections and state changes.
 const TICK: Duration = Duration::from_millis(10);
 
-/// How a line is.
+/// The fault, if any, that a proxy applies to the traffic on its link.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Weather {
     Clear,
-    /// Everything arrives so much later.
+    /// Delays all data by the given duration.
     Late(Duration),
-    /// One of so many pieces is lost at first, and holds up what is behind it until it is sent again.
+    /// Simulates the loss of one in this many chunks, which holds up the data after it until it is
+    /// retransmitted.
     Lossy(u64),
-    /// So many bytes a second.
+    /// Limits throughput to this many bytes per second.
     Narrow(u64),
-    /// Nothing arrives, and neither side gets an error. What was sent arrives when it is over.
+    /// Stalls all traffic without reporting an error to either side. The data is delivered once the
+    /// fault ends.
     Dead,
-    /// One of so many pieces ends the connection.
+    /// Closes the connection at one in this many chunks.
     Breaking(u64),
-    /// In one of so many pieces a bit is wrong.
+    /// Flips a bit in one in this many chunks.
     Noisy(u64),
 }
 
-/// All lines of a network, by who dials whom.
+/// The proxies for all links of a network, keyed by connecting and accepting node.
 pub struct Lines {
     lines: BTreeMap<(usize, usize), Arc<Line>>,
     stop: Arc<AtomicBool>,
     listeners: Vec<JoinHandle<()>>,
 }
 
-/// A line from one node to another.
+/// The state of the proxy for connections from one node to another.
 struct Line {
     weather: Mutex<Weather>,
-    /// Pieces that have passed: what happens to one depends on its number.
+    /// Sequence number of the next chunk, which determines whether a fault affects it.
     pieces: AtomicU64,
-    /// Bits that were turned.
+    /// Number of bits flipped so far.
     turned: AtomicU64,
 }
 
 impl Lines {
-    /// Lays lines between all machines of a network.
+    /// Starts a proxy for each ordered pair of machines in `network`.
     pub fn lay(network: &Network, hosts: usize) -> Lines {
         let mut lines =
             Lines { lines: BTreeMap::new(), stop: Arc::default(), listeners: Vec::new() };
@@ -67,7 +70,8 @@ impl Lines {
                 .map(|to| format!("addr add {}/32 dev lo\n", network.address(to)))
                 .collect();
             network.inside(&network.host(from), || {
-                // The others' addresses are no reason to answer for them on the bridge.
+                // Keep the machine from answering ARP requests on the bridge for the other
+                // machines' addresses, which it adds to its loopback interface.
                 std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1").unwrap();
             });
             network.host(from).ip(&own);
@@ -91,17 +95,17 @@ impl Lines {
         lines
     }
 
-    /// From now on the line on which one dials the other is so.
+    /// Sets the condition of the link that carries connections from node `from` to node `to`.
     pub fn set(&self, from: usize, to: usize, weather: Weather) {
         *self.lines[&(from, to)].weather.lock().unwrap() = weather;
     }
 
-    /// All lines are so.
+    /// Sets the condition of every link.
     pub fn set_all(&self, weather: Weather) {
         self.lines.values().for_each(|line| *line.weather.lock().unwrap() = weather);
     }
 
-    /// How many bits were turned.
+    /// Returns the total number of bits that the proxies have flipped.
     pub fn turned(&self) -> u64 {
         self.lines.values().map(|line| line.turned.load(Ordering::SeqCst)).sum()
     }
@@ -116,7 +120,7 @@ impl Drop for Lines {
     }
 }
 
-/// Takes connections on the one side, and makes each on the other.
+/// Accepts connections on `listener` and forwards each one to the real node at `address`.
 fn accept(
     listener: &TcpListener,
     address: &str,
@@ -130,7 +134,8 @@ fn accept(
     while !stop.load(Ordering::SeqCst) {
         let near = match listener.accept() {
             Ok((near, _)) if line.weather() != Weather::Dead => near,
-            // A client that connects waits in the queue of the listener, or here, until it times out.
+            // While the link is dead, a connecting client waits here or in the listen backlog until
+            // it times out.
             Ok((near, _)) => {
                 line.wait(stop);
                 near
@@ -157,20 +162,20 @@ impl Line {
         *self.weather.lock().unwrap()
     }
 
-    /// Waits until it is not dead any more.
+    /// Blocks until the link is no longer dead or the proxy is stopped.
     fn wait(&self, stop: &AtomicBool) {
         while self.weather() == Weather::Dead && !stop.load(Ordering::SeqCst) {
             std::thread::sleep(TICK);
         }
     }
 
-    /// Whether a piece is the one of so many that something happens to.
+    /// Returns whether a fault affects the next chunk, which is true for about one in `of` chunks.
     fn is_struck(&self, of: u64) -> bool {
         let number = self.pieces.fetch_add(1, Ordering::SeqCst);
         (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40).is_multiple_of(of)
     }
 
-    /// Turns a bit.
+    /// Flips one pseudo-randomly chosen bit in `piece`.
     fn corrupt(&self, piece: &mut [u8]) {
         let number = self.turned.fetch_add(1, Ordering::SeqCst);
         let bit = usize::try_from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33).unwrap();
@@ -178,7 +183,8 @@ impl Line {
     }
 }
 
-/// Carries what one sends to the other: one thread reads, and one writes when it is due.
+/// Forwards data in one direction, using one thread to read chunks and another to write each when
+/// it is due.
 fn carry(from: TcpStream, to: TcpStream, line: &Arc<Line>, stop: &Arc<AtomicBool>) {
     let (pieces, due) = mpsc::sync_channel::<(Instant, Vec<u8>)>(64);
     let reading = Arc::clone(line);
@@ -209,7 +215,7 @@ fn read(
         let mut piece = buffer[..length].to_vec();
         let delay = match line.weather() {
             Weather::Late(delay) => delay,
-            // The delay of TCP before it sends again.
+            // Model a lost packet as a delay of one TCP retransmission timeout.
             Weather::Lossy(of) if line.is_struck(of) => Duration::from_millis(200),
             Weather::Breaking(of) if line.is_struck(of) => break,
             Weather::Noisy(of) if line.is_struck(of) => {

@@ -7,9 +7,9 @@ use crate::connection::Connection;
 use crate::reply::Reply;
 use crate::wait::{TIMEOUT, eventually_some, poll};
 
-/// The longest extra pause after a status that took long.
+/// Maximum extra pause before polling again after a slow status request.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// A wait ends after this many times [`TIMEOUT`], even if the topology keeps changing.
+/// Limits a wait to this multiple of [`TIMEOUT`], even if the topology keeps changing.
 const MAX_ROUNDS: usize = 5;
 
 impl TestCluster {
@@ -25,14 +25,15 @@ impl TestCluster {
         }
     }
 
-    /// A node's id.
+    /// Returns the ID that the cluster has assigned to `node`.
     pub fn id(&self, node: usize) -> u64 {
         let status = eventually_some("a status", || self.status(node));
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
 
-    /// Waits until a node's status meets a condition. The wait goes on while the topology changes.
+    /// Waits until a node's status satisfies `is`. The timeout is extended while the topology keeps
+    /// changing.
     pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
         let mut first_epoch = None;
         let mut last_epoch = None;
@@ -45,7 +46,8 @@ impl TestCluster {
                 }
                 last_epoch = status["epoch"].as_u64();
                 first_epoch = first_epoch.or(last_epoch);
-                // A slow node needs its time for the work that the test waits for.
+                // Back off if the node is slow, so that polling does not delay the work that the
+                // test is waiting for.
                 std::thread::sleep(asked.elapsed().min(MAX_PAUSE));
                 None
             });
@@ -60,8 +62,8 @@ impl TestCluster {
         panic!("{what}: {:?}\n{}", self.status(node), self.log(node));
     }
 
-    /// Waits until every running node is active, and every shard has a leader and all its replicas.
-    /// Splits and moves for balance may still follow.
+    /// Waits until every running node is active and every shard has a leader and all its replicas.
+    /// Splits and rebalancing may still follow.
     pub fn await_healthy(&self) {
         let running: Vec<usize> = self.live().collect();
         for node in &running {
@@ -74,10 +76,10 @@ impl TestCluster {
         }
     }
 
-    /// Waits until splits have made this many shards.
+    /// Waits until the cluster has split into `count` shards.
     pub fn await_shards(&self, count: usize) {
         self.await_status(0, "the shards are not split", |status| {
-            // And the meta group.
+            // The status lists the meta group in addition to the data shards.
             status["shards"].as_array().unwrap().len() == count + 1
         });
     }
@@ -99,7 +101,7 @@ impl TestCluster {
         });
     }
 
-    /// The node that leads the most shards.
+    /// Returns the node that leads the most shards.
     pub fn chief(&self) -> usize {
         let status = eventually_some("a status", || self.live().find_map(|node| self.status(node)));
         let nodes = status["nodes"].as_array().unwrap();
@@ -108,8 +110,8 @@ impl TestCluster {
         (0..self.sites.len()).find(|node| self.address(*node) == client).unwrap()
     }
 
-    /// Which node leads each shard, in which term, and how far its log is, as a node knows it.
-    /// Shard 0 is the meta group.
+    /// Formats the leader, term and log progress of each shard, as known to `node`. Shard 0 is the
+    /// meta group.
     pub(super) fn leaders(&self, node: usize) -> String {
         let status = self.status(node).unwrap_or_default();
         let shards = status["shards"].as_array().cloned().unwrap_or_default();
@@ -122,7 +124,8 @@ impl TestCluster {
     }
 }
 
-/// Whether every shard serves and nothing moves, and there are as many copies as the active nodes can hold.
+/// Returns whether every shard is available, no move is in progress, and each shard has as many of
+/// its replicas as the active nodes can hold.
 fn has_all_copies(status: &serde_json::Value) -> bool {
     let nodes = status["nodes"].as_array().unwrap().iter();
     let active = nodes.filter(|node| node["state"] == "active").count();
@@ -131,7 +134,8 @@ fn has_all_copies(status: &serde_json::Value) -> bool {
         let copies = &shard["copies"];
         let wanted = copies["wanted"].as_u64().unwrap() as usize;
         let live = copies["live"].as_array().unwrap().len();
-        // Only a leader reports copies that are silent or behind.
+        // Require a leader, because only a leader reports replicas that are unresponsive or
+        // lagging.
         !shard["leader"].is_null()
             && live >= wanted.min(most)
             && copies["missing"].as_array().unwrap().is_empty()

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Maximum number of scripts that run in parallel. Some of them sleep.
+/// Maximum number of scripts that run in parallel, which saves time because some scripts sleep.
 const THREADS: usize = 4;
 
 /// What to do with a script whose output has changed.
@@ -16,13 +16,14 @@ enum Update {
     Write,
 }
 
-/// Runs all scripts (`*.txt`) of a directory. `run` receives a script, and returns it with the
-/// present output of its commands. Panics if a script has changed, or if there is none and `ONLY`
-/// is not set.
+/// Runs all scripts (`*.txt`) in a directory. `run` receives a script's text and returns it with
+/// the actual output of its commands. Panics if any output differs, or if there are no scripts and
+/// `ONLY` is not set.
 pub fn check(directory: &Path, run: impl Fn(&str) -> String + Sync) {
     let scripts = scripts(directory);
     if env::var_os("ONLY").is_some() {
-        // The name may be that of a script of another crate. `eprintln` is hidden if a test passes.
+        // No match is not an error, because `ONLY` may name a script of another crate. Write to
+        // stderr directly, since `eprintln` output is hidden for passing tests.
         let _ = writeln!(io::stderr(), "ONLY matches {} in {}", scripts.len(), directory.display());
     } else {
         assert!(!scripts.is_empty(), "there are no scripts in {}", directory.display());

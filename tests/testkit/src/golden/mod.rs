@@ -1,18 +1,18 @@
-//! Golden scripts: text files with commands and their expected output. A change of behavior appears
-//! in the diff of a script.
+//! Golden scripts are text files containing commands and their expected output, so that any change
+//! in behavior shows up as a diff of a script.
 //!
 //! ```text
 //!  tests/scripts/*.txt ─▶ run, by the crate's own means ─▶ the script with what its commands get now
 //!            └────────────────── the same? ──────────────────────────────┘
 //! ```
 //!
-//! Each crate defines its commands and runs them. This module has the common parts: [`check`] runs
-//! and compares the files, [`steps`] iterates over commands and their output, [`words`] splits a
-//! line like `redis-cli`, [`show`] prints replies, and [`merged`] preserves
+//! Each crate defines and runs its own commands. This module provides the common parts: [`check`]
+//! runs and compares the files, [`steps`] iterates over commands and their output, [`words`] splits
+//! a line into arguments like `redis-cli`, [`show`] formats replies, and [`merged`] preserves
 //! patterns that still match.
 //!
-//! `UPDATE=1 cargo test` writes the present output into the scripts: review the diff. `ONLY=name`
-//! runs only scripts whose names contain `name`.
+//! Run `UPDATE=1 cargo test` to write the actual output into the scripts, and then review the diff.
+//! Set `ONLY=name` to run only the scripts whose names contain `name`.
 
 mod files;
 mod pattern;

@@ -3,7 +3,7 @@
 //! `<any>` matches any text, `<1..1000>` an integer in that range, and a line `<lines>` any number
 //! of lines.
 
-/// Merges expected and actual lines: patterns that match are preserved.
+/// Returns the actual lines, but keeps each expected pattern that still matches.
 pub fn merged(expected: &[&str], actual: &[&str]) -> Vec<String> {
     if matches(expected, actual) {
         return expected.iter().map(|line| (*line).to_owned()).collect();

@@ -58,12 +58,12 @@ fn map(replies: &[Reply], prefix: &str) -> String {
     out
 }
 
-/// Bytes in quotes, with escapes.
+/// Formats bytes as a double-quoted string with escape sequences.
 pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", escaped(bytes, b"\"\\"))
 }
 
-/// Raw bytes, one line for each line of the protocol.
+/// Formats raw protocol bytes with escape sequences, using one output line per protocol line.
 pub fn raw(bytes: &[u8]) -> String {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     lines.map(|line| escaped(line, b"\\") + "\n").collect()

@@ -1,9 +1,10 @@
 //! Scripts in which each command is one line, followed by its output.
 
-/// Runs the lines that begin with one of `marks`. After `>` a space must follow, as pushes of the
-/// protocol also begin with it. `follow` receives the line and its expected
-/// output, and returns the actual output. Comments (`#`) and empty lines are preserved. Returns the
-/// updated script.
+/// Runs each command in `script` and returns the script with the actual output.
+///
+/// A command is a line that starts with one of `marks`. The mark `>` must be followed by a space,
+/// because RESP push messages also start with it. `follow` receives the command and its expected
+/// output, and returns the actual output. Comments (`#`) and empty lines are preserved.
 pub fn steps(
     script: &str,
     marks: &[char],

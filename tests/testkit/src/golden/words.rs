@@ -1,12 +1,13 @@
-//! Splits lines into words.
+//! Splits a script line into command arguments.
 
-/// Decodes the escapes of a text. Panics if a quote is not closed.
+/// Decodes the escape sequences in `text`. Panics if a quote is not closed.
 pub fn unescaped(text: &str) -> Vec<u8> {
     let quoted = format!("\"{}\"", text.replace('"', "\\\""));
     words(&quoted).unwrap_or_else(|| panic!("no bytes: {text:?}")).swap_remove(0)
 }
 
-/// Splits a line with the quotes and escapes of `redis-cli`. `None` if a quote is not closed.
+/// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`. Returns
+/// `None` if a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.as_bytes();

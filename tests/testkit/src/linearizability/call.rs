@@ -1,6 +1,6 @@
-//! Calls: requests of clients and their replies.
+//! The calls that make up a history, each consisting of a client's request and its reply.
 
-/// A request.
+/// An operation that a client requests on a single key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Read the value.
@@ -11,34 +11,36 @@ pub enum Request {
     Add(u64),
     /// Remove the value and return whether it existed.
     Remove,
-    /// Set the value if there is none, and return whether it was set: a lock.
+    /// Set the value only if there is none, as when acquiring a lock, and return whether it was
+    /// set.
     Claim(u64),
     /// Replace an existing value, and return whether there was one.
     Replace(u64),
-    /// Expiry of this value. It has an effect only if the key still has the value, and it has no
-    /// reply.
+    /// Expire the given value. This takes effect only if the key still holds that value, and never
+    /// has a reply.
     Expire(u64),
 }
 
-/// A reply.
+/// The reply that a client received for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The value, or `None`.
+    /// The value that was read, or `None` if the key did not exist.
     Value(Option<u64>),
-    /// The value is set.
+    /// Confirms that the value was set.
     Done,
-    /// The sum.
+    /// The value after an addition.
     Sum(u64),
-    /// Whether the value existed.
+    /// Whether there was a value to remove.
     Removed(bool),
-    /// Whether the value was set.
+    /// Whether the claim succeeded, because the key had no value.
     Claimed(bool),
     /// Whether a value was replaced.
     Replaced(bool),
 }
 
 impl Request {
-    /// The reply for a given value, and the value after the call.
+    /// Applies the request to a key holding `value`, and returns the expected reply and the new
+    /// value.
     pub fn apply(self, value: Option<u64>) -> (Answer, Option<u64>) {
         match self {
             Request::Read => (Answer::Value(value), value),
@@ -55,16 +57,16 @@ impl Request {
     }
 }
 
-/// A request with the time at which it was sent and, if known, its reply. All times are of one
-/// clock, in any unit.
+/// A request with its send time and, if known, its reply. Timestamps may be in any unit but must
+/// all come from the same clock.
 #[derive(Clone, Debug)]
 pub struct Call<Key> {
-    /// The client, for messages.
+    /// The ID of the client, used only in error messages.
     pub client: u64,
     pub key: Key,
     pub request: Request,
-    /// The time at which it was sent.
+    /// The time at which the request was sent.
     pub begun: u64,
-    /// The reply and its time. `None` if the outcome is unknown.
+    /// The reply and the time at which it arrived, or `None` if the outcome is unknown.
     pub end: Option<(Answer, u64)>,
 }

@@ -1,5 +1,9 @@
-//! Checks whether the replies to clients are linearizable: whether a single copy of each key could
-//! have given them.
+//! Checks whether a history of client calls is linearizable, meaning that a single copy of each key
+//! could have produced all the replies.
+//!
+//! Each call must appear to take effect atomically at some point between its request and its reply.
+//! The checker searches for an order of the calls that meets this condition and explains every
+//! reply:
 //!
 //! ```text
 //!  a  ├── set 1 ──┤                       an order that explains all answers:
@@ -8,10 +12,10 @@
 //!     ───────────────────────────▶ time
 //! ```
 //!
-//! Each key is checked separately, since a history is linearizable if that of each key is. A call
-//! without a reply may take effect at any time after it was sent, or never.
+//! Each key is checked separately, because a history is linearizable if the history of every key
+//! is. A call without a reply may take effect at any time after it was sent, or never.
 //!
-//! [`transactions`] checks transactions over several keys.
+//! [`transactions`] checks transactions that span several keys.
 
 mod call;
 mod search;
@@ -26,10 +30,11 @@ use std::fmt::Debug;
 pub use call::{Answer, Call, Request};
 use search::Search;
 
-/// Checks that the calls of each key are linearizable. Every key has no value at the beginning.
+/// Checks that the calls on each key are linearizable, assuming that no key exists initially.
 ///
 /// # Errors
-/// The first key of which they are not, and how far an explanation of its answers goes.
+/// Returns a message that names the first key whose history is not linearizable and shows how many
+/// of its replies could be explained.
 pub fn check<Key: Ord + Debug>(calls: &[Call<Key>]) -> Result<(), String> {
     let mut keys: BTreeMap<&Key, Vec<&Call<Key>>> = BTreeMap::new();
     for call in calls {

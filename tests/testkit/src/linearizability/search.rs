@@ -1,23 +1,23 @@
-//! The search for an order that explains all replies.
+//! Searches for an order of the calls on one key that explains all of their replies.
 //!
 //! As in the algorithm of Wing and Gong, an answered call may come next if no remaining call ended
-//! before it began, and if its reply fits the value. The search proceeds in steps. Each step adds
-//! one call to all partial orders that were reached.
+//! before it began, and if its reply is consistent with the current value. The search is
+//! breadth-first: each step extends every partial order found so far by one call.
 //!
 //! ```text
 //!  nothing taken ─▶ 1 call taken, in each way that there is ─▶ 2 ─▶ … ─▶ all: linearizable
 //!                                                              └─▶ nowhere: not
 //! ```
 //!
-//! Three rules limit the number of partial orders, whatever the number of calls without a reply,
-//! and exclude no solution:
+//! Three rules keep the number of partial orders small, however many calls are unanswered, without
+//! excluding any solution:
 //!
-//! * A call that changes nothing (a read, or a claim or removal without effect) and fits now is
-//!   added now, without alternatives: it does not affect later calls.
-//! * Calls without a reply are added only directly before an answered call that would not fit
-//!   otherwise ([`Unknown`]).
-//! * Of two partial orders that differ only in the calls without a reply that they use, one whose
-//!   calls are a subset of the other's is sufficient.
+//! * A call that changes nothing (a read, or a claim or removal without effect) is added as soon as
+//!   its reply is consistent. No alternatives are explored, because it cannot affect later calls.
+//! * Unanswered calls are added only directly before an answered call whose reply could not be
+//!   explained otherwise ([`Unknown`]).
+//! * If two partial orders differ only in the unanswered calls that they use, and one uses a subset
+//!   of the other's, only that one is kept.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result as Formatted, Write};
@@ -35,30 +35,31 @@ struct Answered {
 }
 
 pub struct Search {
-    /// Ordered by the time at which they began.
+    /// The calls that received a reply, sorted by start time.
     answered: Vec<Answered>,
     unknown: Unknown,
 }
 
-/// A partial order.
+/// A prefix of a candidate linearization: the calls ordered so far and the resulting value.
 #[derive(Clone)]
 struct Place {
     at: At,
-    /// The calls without a reply that were used, in ascending order.
+    /// The indexes of the unanswered calls used so far, in ascending order.
     used: Rc<Vec<usize>>,
 }
 
-/// A partial order without the calls that it used.
+/// The answered calls in a partial order and the resulting value, regardless of which unanswered
+/// calls it used.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct At {
-    /// All answered calls before this one were added; this one was not.
+    /// The index of the first answered call that has not been ordered yet.
     first: usize,
-    /// Later calls that were added, in ascending order.
+    /// The indexes of the calls after `first` that have already been ordered, in ascending order.
     ahead: Vec<usize>,
     value: Option<u64>,
 }
 
-/// Partial orders, each with minimal sets of used calls.
+/// Maps each reachable search position to the minimal sets of unanswered calls needed to reach it.
 type Places = BTreeMap<At, Vec<Rc<Vec<usize>>>>;
 
 /// Adds a partial order, unless an equivalent or better one exists.
@@ -78,7 +79,8 @@ impl At {
         call < self.first || self.ahead.binary_search(&call).is_ok()
     }
 
-    /// The position after an answered call.
+    /// Returns the search position after ordering the answered call `call`, which leaves the key at
+    /// `value`.
     fn after(&self, call: usize, value: Option<u64>) -> At {
         let mut next = At { first: self.first, ahead: self.ahead.clone(), value };
         let place = next.ahead.partition_point(|other| *other < call);
@@ -91,7 +93,8 @@ impl At {
 }
 
 impl Answered {
-    /// The value after the call, if its reply fits the value before.
+    /// Returns the value after this call, or `None` if its reply is inconsistent with the key
+    /// holding `value` beforehand.
     fn fits(&self, value: Option<u64>) -> Option<Option<u64>> {
         let (answer, after) = self.request.apply(value);
         (answer == self.answer).then_some(after)
@@ -107,7 +110,7 @@ impl Answered {
         )
     }
 
-    /// What the call needs before it, if it does not fit the value.
+    /// Returns the state that the key must be in beforehand to explain this call's reply.
     fn needs(&self) -> Needs {
         match (self.request, self.answer) {
             (_, Answer::Value(Some(value))) => Needs::Number(value),
@@ -152,7 +155,8 @@ impl Search {
         Search { answered, unknown }
     }
 
-    /// Searches for an order. The error describes the longest partial order.
+    /// Searches for a valid linearization. On failure, the error describes the longest partial
+    /// order found.
     pub fn run(&self) -> Result<(), String> {
         let start = At { first: 0, ahead: Vec::new(), value: None };
         let mut places = Places::from([(start, vec![Rc::default()])]);
@@ -172,7 +176,8 @@ impl Search {
         Ok(())
     }
 
-    /// The answered calls that may come next, and the earliest end of a remaining call.
+    /// Returns the answered calls that may come next, and the earliest end time of any remaining
+    /// call.
     fn next(&self, at: &At) -> (Vec<usize>, u64) {
         let mut calls = Vec::new();
         let mut deadline = u64::MAX;
@@ -189,7 +194,7 @@ impl Search {
         (calls, deadline)
     }
 
-    /// The partial orders that follow from one.
+    /// Returns the partial orders that extend `place` by one answered call.
     fn onward(&self, place: &Place) -> Vec<Place> {
         let Place { at, used } = place;
         let (calls, deadline) = self.next(at);
@@ -218,7 +223,8 @@ impl Search {
         places
     }
 
-    /// Describes why a partial order cannot continue. The first one of the last step is sufficient.
+    /// Describes why the search is stuck, using the first partial order of the last step as an
+    /// example.
     fn explain(&self, taken: usize, places: &Places) -> String {
         let Some((at, ways)) = places.first_key_value() else { return String::new() };
         let (calls, deadline) = self.next(at);

@@ -1,4 +1,4 @@
-//! Violations that are planted, and agreement with trying every order.
+//! Tests that the checker detects planted violations and agrees with a brute-force search.
 
 use fastrand::Rng;
 
@@ -6,7 +6,7 @@ use super::Answer::{Claimed, Done, Removed, Replaced, Sum, Value};
 use super::Request::{Add, Claim, Expire, Read, Remove, Replace, Set};
 use super::{Answer, Call, Request, check};
 
-/// A request, its answer if it had one, and from when to when.
+/// A call in compact form: the request, its reply if any, and its start and end times.
 type Line = (Request, Option<Answer>, u64, u64);
 
 fn calls(lines: &[Line]) -> Vec<Call<&'static str>> {
@@ -51,7 +51,7 @@ fn what_one_copy_could_have_answered_is_linear() {
             (Remove, Some(Removed(true)), 2, 3),
             (Read, Some(Value(None)), 4, 5),
         ],
-        // Three without an answer, one after the other, are needed for one that has one.
+        // Explaining the final reply requires three unanswered calls in a row.
         &[
             (Set(9), Some(Done), 0, 1),
             (Remove, None, 2, 0),
@@ -59,9 +59,10 @@ fn what_one_copy_could_have_answered_is_linear() {
             (Add(1), None, 2, 0),
             (Add(1), Some(Sum(6)), 3, 4),
         ],
-        // What begins when another ends is at the same time.
+        // A call that starts exactly when another ends counts as concurrent with it.
         &[(Set(1), Some(Done), 0, 4), (Read, Some(Value(None)), 4, 5)],
-        // A value whose time has come, and one that no client read in between.
+        // Two histories with expiry. In the second, a value is set and expires without any client
+        // reading it.
         &[
             (Set(1), Some(Done), 0, 1),
             (Expire(1), None, 3, 0),
@@ -203,7 +204,8 @@ fn agrees_with_trying_every_order(ask: impl Fn(&mut Rng) -> Request) {
                 let request = ask(&mut random);
                 let begun = random.u64(..12);
                 let answer = any_answer(&mut random, request);
-                // An expiry has no reply, and a replacement needs an answer to be judged exactly.
+                // An expiry never has a reply, and a replacement can only be checked exactly if it
+                // has one.
                 let is_answered = match request {
                     Expire(_) => false,
                     Replace(_) => true,
@@ -219,7 +221,7 @@ fn agrees_with_trying_every_order(ask: impl Fn(&mut Rng) -> Request) {
     assert!(linear > 3000 && not > 3000, "{linear} linear, {not} not");
 }
 
-/// Whether there is an order, found by trying all.
+/// Returns whether a valid linearization exists, by trying every order.
 fn has_order(lines: &[Line], value: Option<u64>, done: &mut Vec<bool>) -> bool {
     let awaited = |done: &[bool], at: usize| !done[at] && lines[at].1.is_some();
     if (0..lines.len()).all(|at| !awaited(done, at)) {
@@ -242,7 +244,8 @@ fn has_order(lines: &[Line], value: Option<u64>, done: &mut Vec<bool>) -> bool {
     false
 }
 
-/// Clients of a real copy, of which some hear nothing, for so many rounds: a long history, which is linear.
+/// Generates a linearizable history of `rounds` calls by running them on a single value and
+/// dropping some of the replies.
 fn long_history(
     random: &mut Rng,
     rounds: u64,
@@ -257,7 +260,7 @@ fn long_history(
         if is_seen || random.u64(..2) == 0 {
             value = after;
         }
-        // It is seen from before it was done until after.
+        // The call's interval contains the time at which it took effect.
         let begun = done.saturating_sub(random.u64(..7));
         let ended = done + random.u64(..7);
         lines.push((request, is_seen.then_some(answer), begun, ended));
@@ -281,7 +284,7 @@ fn long_histories_with_many_unknown_outcomes_are_judged_soon() {
     });
     for mut lines in [register, counter] {
         check(&calls(&lines)).unwrap();
-        // A value that no client ever set, near the end.
+        // Make the last read return a value that no client ever wrote.
         let wrong = lines.iter().rposition(|line| matches!(line.1, Some(Value(_)))).unwrap();
         lines[wrong].1 = Some(Value(Some(u64::MAX)));
         assert!(!is_linear(&lines));

@@ -1,17 +1,18 @@
-//! Calls without a reply, and how they can explain the replies to others.
+//! Uses unanswered calls to explain the replies to other calls.
 //!
-//! Such calls never end. So in any order, they can be moved to directly before an answered call
-//! that does not fit without them, or be omitted if all calls fit. Therefore only this position is
-//! searched, and only for sequences of this form:
+//! An unanswered call has no end time. In any valid order, it can therefore be postponed until
+//! directly before an answered call that cannot be explained without it, or omitted if there is no
+//! such call. The search only tries that position, and only sequences of this form:
 //!
 //! ```text
 //!  [a set or a removal]  [if there is no value: a claim]  [additions]  ▶ the answered call fits
 //! ```
 //!
-//! Everything before a set or a removal has no effect. An expiry serves as a removal if the value
-//! is its own, and is preferred to a removal, which fits anywhere. A set with its expiry is used
-//! only if there is neither. A replacement without a reply is treated as a set, which may accept
-//! too much. Of equal calls, the one that began first is as good as any other.
+//! Longer sequences are unnecessary, because a set or removal overwrites the effect of everything
+//! before it. An expiry acts as a removal if the key holds its value, and is used in preference to
+//! a real removal, which works anywhere. A set followed by its expiry is used only if neither is
+//! available. An unanswered replacement is treated as a set, so the checker may accept some invalid
+//! histories. Among identical calls, the one that began first is as good as any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,42 +20,44 @@ use std::rc::Rc;
 
 use crate::linearizability::call::Request;
 
-/// What a call needs before it.
+/// The state that a key must be in for a call to get the reply that it got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     Nothing,
     Something,
-    /// This value, or no value for an addition to 0.
+    /// The key must hold this value. For an addition, a missing value also counts as 0.
     Number(u64),
 }
 
-/// Calls without a reply that could come next.
+/// A sequence of unanswered calls that could come next in the linearization.
 pub struct Way {
-    /// The value after them.
+    /// The value of the key after the sequence.
     pub value: Option<u64>,
-    /// All calls that were used so far, in ascending order.
+    /// The indexes of all unanswered calls used so far, including this sequence, in ascending
+    /// order.
     pub used: Rc<Vec<usize>>,
 }
 
-/// The time at which a call began, and its index.
+/// The start time and index of an unanswered call.
 type Open = (u64, usize);
 
-/// The calls of a key without a reply. Equal calls are grouped, in the order in which they began.
+/// The unanswered calls on one key. Identical calls are grouped together and sorted by start time.
 #[derive(Default)]
 pub struct Unknown {
-    /// All calls, by index.
+    /// The request and start time of every unanswered call. The other fields index into this list.
     calls: Vec<(Request, u64)>,
     sets: BTreeMap<u64, Vec<Open>>,
     claims: BTreeMap<u64, Vec<Open>>,
     adds: BTreeMap<u64, Vec<Open>>,
     removals: Vec<Open>,
     expiries: BTreeMap<u64, Vec<Open>>,
-    /// Sets and claims of values that no client has read. They can only explain that a value
+    /// Sets and claims of values that no client has read, which can only explain that the key
     /// existed.
     unseen: Vec<Open>,
 }
 
-/// The first unused call of a group, if it began early enough.
+/// Returns the first unused call in a group of identical calls, provided that it began by
+/// `deadline`.
 fn first(alike: &[Open], used: &[usize], deadline: u64) -> Option<usize> {
     let open = alike.iter().take_while(|(begun, _)| *begun <= deadline);
     open.map(|(_, number)| *number).find(|number| used.binary_search(number).is_err())
@@ -67,8 +70,8 @@ fn with(used: &[usize], number: usize) -> Vec<usize> {
 }
 
 impl Unknown {
-    /// Collects calls. `needed` are the numbers that answered calls need. `adds` is true if there
-    /// are additions of either kind.
+    /// Groups the unanswered `calls`. `needed` contains the values that answered calls require, and
+    /// `adds` is true if the history contains any addition, answered or not.
     pub fn new(mut calls: Vec<(Request, u64)>, needed: &BTreeSet<u64>, adds: bool) -> Unknown {
         calls.sort_by_key(|(_, begun)| *begun);
         let mut unknown = Unknown::default();
@@ -83,7 +86,7 @@ impl Unknown {
         for (number, (request, begun)) in calls.iter().enumerate() {
             let is_unseen = |value| !adds && !needed.contains(value) && !expiring.contains(value);
             let alike = match request {
-                // Without a reply, a read has no effect.
+                // An unanswered read has no effect, so it can be ignored.
                 Request::Read => continue,
                 Request::Set(value) | Request::Claim(value) if is_unseen(value) => {
                     &mut unknown.unseen
@@ -101,7 +104,8 @@ impl Unknown {
         Unknown { calls, ..unknown }
     }
 
-    /// The sequences that begin at a value and satisfy a need.
+    /// Returns the sequences of unused calls that take the key from `value` to a state that
+    /// satisfies `needs`.
     pub fn ways(
         &self,
         value: Option<u64>,
@@ -129,7 +133,7 @@ impl Unknown {
         found.map(|(value, used)| Way { value, used: Rc::new(used) }).collect()
     }
 
-    /// The unused calls that began early enough.
+    /// Returns the unused calls that began by `deadline`.
     pub fn open(&self, used: &[usize], deadline: u64) -> impl Iterator<Item = (Request, u64)> {
         let calls = self.calls.iter().enumerate().filter(move |(number, (_, begun))| {
             *begun <= deadline && used.binary_search(number).is_err()
@@ -138,7 +142,8 @@ impl Unknown {
     }
 }
 
-/// The sequences that were found: the value after each, and all calls used.
+/// Collects candidate sequences of unanswered calls, each as its resulting value and the set of
+/// calls used.
 struct Rows<'a> {
     unknown: &'a Unknown,
     deadline: u64,
@@ -146,7 +151,8 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// One unused addition of each number.
+    /// Returns a sequence of one unused call from `calls` for each operand in `numbers` that has
+    /// one.
     fn unused(
         &self,
         calls: &BTreeMap<u64, Vec<Open>>,
@@ -159,7 +165,7 @@ impl Rows<'_> {
         calls.collect()
     }
 
-    /// The sequences that remove a value.
+    /// Returns the sequences that leave the key without a value.
     fn emptied(&self, value: Option<u64>, used: &[usize]) -> Vec<Vec<usize>> {
         let Unknown { sets, removals, expiries, .. } = self.unknown;
         let open = |alike: Option<&Vec<Open>>| first(alike?, used, self.deadline);
@@ -173,7 +179,7 @@ impl Rows<'_> {
         both.collect()
     }
 
-    /// The sequences that lead to a number.
+    /// Collects the sequences that take the key from `value` to `number`.
     fn reach(&mut self, number: u64, value: Option<u64>, used: &[usize]) {
         let most = self.most_added(used);
         let numbers = number.saturating_sub(most)..=number;
@@ -193,7 +199,8 @@ impl Rows<'_> {
         }
     }
 
-    /// Additions with this sum, the smallest first.
+    /// Collects the combinations of unused additions that sum to `left`, choosing operands in
+    /// ascending order.
     fn sum(&mut self, from: u64, left: u64, used: &[usize], least: u64) {
         if left == 0 {
             self.found.push((Some(from), used.to_vec()));
@@ -208,7 +215,7 @@ impl Rows<'_> {
         }
     }
 
-    /// The sum of all unused additions.
+    /// Returns the sum of all unused additions that began by the deadline.
     fn most_added(&self, used: &[usize]) -> u64 {
         let each = self.unknown.adds.iter().map(|(more, alike)| {
             let open = alike.iter().filter(|(begun, number)| {

@@ -1,4 +1,5 @@
-//! A replica's log, now and after a power failure, and what the replica has promised.
+//! Models a replica's current log, the log that would survive a power failure, and the votes that
+//! it has cast.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +9,12 @@ use aryavarth_replication::{EntryId, NodeId, ShardId, Term};
 use super::Reporter;
 use super::seen::{Seen, Voters};
 
-/// A log: entries behind a base.
+/// The state of a replica's Raft log: the last purged entry, the entries after it, and the vote.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    /// All up to here is applied and gone from the log.
+    /// The newest entry that has been applied and purged from the log, along with all earlier ones.
     pub(super) base: Option<EntryId>,
-    /// By index.
+    /// The retained entries, keyed by log index.
     pub(super) entries: BTreeMap<u64, Seen>,
     pub(super) vote: Option<SeenVote>,
 }
@@ -42,7 +43,7 @@ impl View {
 pub(super) struct Chosen {
     pub(super) term: Term,
     pub(super) contents: u64,
-    /// No earlier than the term whose leader committed it.
+    /// An upper bound on the term whose leader committed the entry.
     pub(super) committed_in: Option<Term>,
 }
 
@@ -61,18 +62,20 @@ impl Chosen {
 pub(super) struct Replica {
     pub(super) live: View,
     pub(super) durable: View,
-    /// Since the last sync: the first index that changed, and all entries that were appended.
+    /// The lowest log index changed since the last sync. `unsynced` lists the entries appended
+    /// since then.
     pub(super) changed_from: Option<u64>,
     pub(super) unsynced: BTreeSet<(u64, Term)>,
-    /// The configuration of the base.
+    /// The voter configuration in effect at the last purged entry.
     pub(super) base_voters: Option<Voters>,
-    /// The previous configuration, and the last index at the time when its successor was committed.
+    /// The previous voter configuration, and the last log index at the time its successor was
+    /// committed.
     former_voters: Option<(Voters, u64)>,
-    /// Up to before here it has acted on entries being committed.
+    /// The first log index that the replica has not yet treated as committed.
     pub(super) acted: u64,
-    /// Whom it voted for, by what is on its disk.
+    /// The candidate that the replica voted for in each term, counting only votes synced to disk.
     pub(super) given: BTreeMap<Term, NodeId>,
-    /// The entries in its log that split a shard off, and which.
+    /// Maps the index of each split entry in the log to the shard that it creates.
     pub(super) splits: BTreeMap<u64, ShardId>,
 }
 
@@ -100,7 +103,8 @@ impl Replica {
         self.changed_from = Some(self.changed_from.unwrap_or(index).min(index));
     }
 
-    /// The configurations that may govern the entry of this index.
+    /// Returns the voter configurations that may apply to the entry at `index`: the one in effect
+    /// there, and all later ones.
     pub(super) fn governing(&self, index: u64) -> Vec<&Voters> {
         let of = |seen: &'_ Seen| seen.voters.is_some();
         let before = self.live.entries.range(..=index).rev().find(|(_, seen)| of(seen));
@@ -111,15 +115,16 @@ impl Replica {
         before.into_iter().chain(after).collect()
     }
 
-    /// The configurations that may commit the entry at `index`. One counts once it is committed, and
-    /// the entries after it may be committed together with it.
+    /// Returns the voter configurations whose quorum may commit the entry at `index`. A new
+    /// configuration takes effect only once it is committed, and the entries after it may be
+    /// committed together with it.
     pub(super) fn committing(&self, index: u64) -> Vec<&Voters> {
         let former = self.former_voters.iter().filter(|(_, last)| index <= *last);
         let current = self.governing(index.saturating_sub(1)).into_iter().take(1);
         current.chain(former.map(|(voters, _)| voters)).collect()
     }
 
-    /// It treats the entry at `index` as committed.
+    /// Records that the replica treats the entry at `index` as committed.
     pub(super) fn note_commit(&mut self, index: u64) {
         self.acted = index + 1;
         if self.live.entries.get(&index).is_some_and(|seen| seen.voters.is_some()) {
@@ -128,7 +133,8 @@ impl Replica {
         }
     }
 
-    /// All that was on the disk must be there, and nothing that was taken back.
+    /// Checks that a recovered log contains everything that was durable, and that no truncated
+    /// entry has reappeared.
     pub(super) fn check_recovered(&self, found: &View, reporter: &Reporter<'_>) {
         if found.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
             let then = self.durable.vote;

@@ -1,4 +1,4 @@
-//! An entry of a log, as far as the checks need it.
+//! Reduces a Raft log entry to the facts that the safety checks need.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +13,20 @@ use crate::simulation::trace::Fnv;
 
 pub(super) type Voters = Vec<BTreeSet<NodeId>>;
 
-/// The relevant content of an entry.
+/// A summary of a Raft log entry, with a hash standing in for its payload.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub(super) id: EntryId,
     pub(super) contents: u64,
     pub(super) voters: Option<Voters>,
-    /// The last of the slots of keys of clients that it writes.
+    /// The highest hash slot among the client keys that the entry writes.
     pub(super) last_slot: Option<u16>,
-    /// The shard that it splits off.
+    /// The new shard that the entry creates, if it is a split.
     pub(super) splits_off: Option<ShardId>,
 }
 
 impl Seen {
-    /// An entry that is appended.
+    /// Summarizes an entry that is being appended.
     pub fn new(entry: &NewEntry<'_>) -> Seen {
         let (contents, voters) = match entry.payload {
             Payload::NoOp => (Fnv::default(), None),
@@ -59,11 +59,13 @@ fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
     of_clients.map(|key| Slot::of(key).number()).max()
 }
 
-/// The shard of which it says with whom it begins.
+/// Returns the shard that `batch` splits off, recognized by the key that records the new shard's
+/// initial members.
 fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
     let is_birth = |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::born_key(of));
     let into = keys(batch).find(is_birth).and_then(split::shard_of)?;
-    // A repair writes that key in the shard's own log.
+    // A repair also writes the initial-members key, but in the shard's own log, so it must not
+    // count as a split.
     keys(batch).filter_map(split::shard_of).any(|shard| shard != into).then_some(into)
 }
 

@@ -1,4 +1,5 @@
-//! What all replicas of a shard have done, and the guarantees that each new step must keep.
+//! Tracks the history of all replicas of a shard and checks each new event against Raft's safety
+//! guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use super::{Durability, Found, Reporter};
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     known: BTreeMap<(u64, Term), (u64, Option<Term>)>,
-    /// The terms of those.
+    /// The terms in which any replica has appended an entry.
     terms: BTreeSet<Term>,
     pub(super) chosen: Vec<Chosen>,
     pub(super) leaders: BTreeMap<Term, NodeId>,
@@ -51,7 +52,7 @@ impl Shard {
         }
     }
 
-    /// Behind a split nothing is written of what was split off.
+    /// Checks that no entry after a split writes to the hash slots that moved to the new shard.
     pub(super) fn check_slots(
         &mut self,
         node: NodeId,
@@ -72,7 +73,8 @@ impl Shard {
         replica.splits.extend(seen.splits_off.map(|into| (index, into)));
     }
 
-    /// A node appended the first entry of a term.
+    /// Records `node` as the leader of `term` because it appended the term's first entry, and
+    /// checks that it has all entries committed in earlier terms.
     fn lead(&mut self, node: NodeId, term: Term, reporter: &Reporter<'_>) {
         self.won(node, term, reporter);
         let Some(replica) = self.replicas.get(&node) else { return };
@@ -95,7 +97,8 @@ impl Shard {
     pub(super) fn vote(&mut self, node: NodeId, vote: SeenVote, reporter: &Reporter<'_>) {
         let replica = self.replicas.entry(node).or_default();
         if let Some(old) = replica.live.vote {
-            // A candidate, which voted for itself, may learn that another one has won.
+            // A vote may change within a term if a candidate that voted for itself learns that
+            // another node has won.
             let same = match old.node == vote.node {
                 true => old.won <= vote.won,
                 false => old.node.is_none() || (!old.won && vote.won),
@@ -120,7 +123,8 @@ impl Shard {
             let Some(replica) = self.replicas.get(&node) else { return };
             let Some(seen) = replica.live.entries.get(&index) else {
                 if replica.live.base_index() < Some(index) {
-                    // The engine applies only what is there.
+                    // Stop at the end of the log, because the engine only applies entries that it
+                    // has.
                     return;
                 }
                 continue;
@@ -146,7 +150,7 @@ impl Shard {
         }
     }
 
-    /// Whether a majority has an entry on the disk that is acted on for the first time.
+    /// Checks that an entry being committed for the first time is durable on a quorum.
     fn choose(&self, replica: &Replica, seen: &Seen, reporter: &Reporter<'_>) {
         let index = seen.id.index.0;
         let holders = self.holders(index, Chosen::of(seen, replica));
@@ -158,7 +162,7 @@ impl Shard {
         }
     }
 
-    /// Who has an entry on the disk.
+    /// Returns the nodes that have synced the given entry to disk.
     fn holders(&self, index: u64, chosen: Chosen) -> BTreeSet<NodeId> {
         let has = |(_, replica): &(&NodeId, &Replica)| replica.durable.has(index, chosen);
         self.replicas.iter().filter(has).map(|(node, _)| *node).collect()
@@ -175,8 +179,9 @@ impl Shard {
             else {
                 continue;
             };
-            // Before a snapshot comes in place of a log that differs from it, all is dropped that the node
-            // does not know to be committed: others have it.
+            // Before a snapshot replaces a conflicting log, the node drops every entry that it does
+            // not know to be committed. That is safe as long as a quorum of other nodes has the
+            // entry.
             let mut holders = self.holders(index, *chosen);
             holders.remove(&node);
             if index < acted || !is_held(&voters.iter().collect::<Vec<_>>(), &holders) {
@@ -229,7 +234,7 @@ impl Shard {
     }
 }
 
-/// Whether a majority of one of the configurations is among `holders`.
+/// Returns whether `holders` form a quorum in at least one of the configurations.
 fn is_held(configurations: &[&Voters], holders: &BTreeSet<NodeId>) -> bool {
     let quorum =
         |voters: &BTreeSet<NodeId>| 2 * voters.intersection(holders).count() > voters.len();

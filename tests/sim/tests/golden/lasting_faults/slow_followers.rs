@@ -1,13 +1,13 @@
-//! Followers that answer, but receive or apply entries slowly.
+//! Tests with followers that are responsive but slow to receive or apply log entries.
 
 use super::*;
 
-/// The keys of one write take half a second on a slow disk.
+/// Number of keys in each write, chosen so that applying it takes half a second on a slow disk.
 const KEYS: u32 = 25;
 const EFFECT_TIME: Duration = Duration::from_millis(20);
 
 impl Scene {
-    /// A replicated server, its leader and its followers.
+    /// Starts a three-node replicated server and returns it with its leader and followers.
     fn replicated() -> (Scene, MachineId, [MachineId; 2]) {
         let scene = Scene::new(Mode::Replicated, 3, SECOND);
         let leader = scene.leader(SHARD);
@@ -15,7 +15,7 @@ impl Scene {
         (scene, leader, followers)
     }
 
-    /// Sends so many writes of many keys, 50 ms apart. Returns how long their replies took together.
+    /// Sends `writes` multi-key writes 50 ms apart and returns the sum of their latencies.
     fn load(&self, to: MachineId, writes: u32) -> Duration {
         let pairs: Vec<_> = (0..KEYS).map(|key| format!("{key} value")).collect();
         let write = |_| {
@@ -51,7 +51,7 @@ fn backpressure_keeps_a_slow_majority_ready_to_take_over() {
 #[test]
 fn one_slow_follower_is_a_risk_that_slows_no_client_and_stops_no_writes() {
     for victim in 0..2 {
-        // The slow one is the first to campaign.
+        // Slow down the follower that would be the first to start an election.
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         scene.cluster.set_effect_time(slow, EFFECT_TIME);
         assert!(scene.load(leader, 60) < SECOND);
@@ -108,7 +108,7 @@ fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
             let begun = cluster.now();
             let connection = cluster.connect(leader).unwrap();
             connection.send(&set);
-            // A handover closes the connection.
+            // Ignore errors, because a leadership transfer closes the connection.
             let _ = cluster.receive(&connection);
             assert!(cluster.now() - begun < 5 * SECOND);
             cluster.wait(SECOND / 10);

@@ -1,4 +1,5 @@
-//! The disk or one thread of a node hangs, while the node keeps sending heartbeats.
+//! Tests in which a node's disk or one of its threads hangs while the node keeps sending
+//! heartbeats.
 
 use aryavarth_replication::Activity;
 use aryavarth_topology::status::Problem;
@@ -71,7 +72,7 @@ fn a_stalled_follower_gets_leadership_neither_by_a_pin_nor_by_an_election() {
         scene.assert_stall_is_reported(victim, Activity::Worker);
         let term = scene.term(victim);
         let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: victim.0 };
-        // It makes no difference whether the request is refused or kept for later.
+        // It does not matter for this test whether the transfer is rejected or deferred.
         let _ = scene.cluster.request(scene.leader(META_GROUP), transfer);
         scene.cluster.wait(5 * SECOND);
         assert_eq!(scene.term(victim), term);

@@ -1,4 +1,4 @@
-//! Which transaction must precede which, and the search for a cycle in that order.
+//! The graph of dependencies between transactions, and the search for a cycle in it.
 //!
 //! ```text
 //!  a ─▶ reply 1 ─▶ reply 2 ─▶ reply 3       Each reply is a node, so the order in time needs
@@ -12,18 +12,18 @@ use super::{Found, Kind, Outcome, Transaction};
 /// Why one transaction precedes another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dependency {
-    /// The second has appended behind the first.
+    /// The second transaction appended to a list after the first one did.
     WriteWrite,
-    /// The second has read an append of the first.
+    /// The second transaction read a value appended by the first.
     WriteRead,
-    /// The first has missed an append of the second.
+    /// The first transaction read a list without seeing an append by the second.
     ReadWrite,
-    /// The first was answered before the second began.
+    /// The first transaction's reply arrived before the second began.
     RealTime,
 }
 
 pub struct Graph {
-    /// The successors of each transaction, and then those of each reply.
+    /// The outgoing edges of each node. Transaction nodes come first, followed by reply nodes.
     edges: Vec<Vec<(usize, Dependency)>>,
     transactions: usize,
 }
@@ -62,7 +62,8 @@ impl Graph {
         self.edges[from].extend(to.iter().filter(|to| **to != from).map(|to| (*to, why)));
     }
 
-    /// Fails with a cycle that needs the fewest kinds of dependencies.
+    /// Checks that the graph is acyclic. If it is not, reports a cycle that uses the fewest kinds
+    /// of dependency.
     pub fn check(&self) -> Result<(), Found> {
         for (most, kind) in [
             (Dependency::WriteWrite, Kind::WriteCycle),
@@ -81,7 +82,8 @@ impl Graph {
         self.edges[node].iter().filter(move |(_, why)| *why <= most).map(|(to, _)| *to)
     }
 
-    /// A depth-first search. It has no recursion, as a path can be as long as the history.
+    /// Finds a node on a cycle by depth-first search. The search is iterative, because a path can
+    /// be as long as the history.
     fn node_in_cycle(&self, most: Dependency) -> Option<usize> {
         let mut visits = vec![Visit::New; self.edges.len()];
         for root in 0..self.transactions {
@@ -101,7 +103,7 @@ impl Graph {
         None
     }
 
-    /// The transactions on the shortest cycle through `start`.
+    /// Returns the transactions on the shortest cycle through `start`.
     fn shortest_cycle(&self, start: usize, most: Dependency) -> Vec<usize> {
         let mut previous = vec![None; self.edges.len()];
         let mut queue = VecDeque::from([start]);

@@ -1,18 +1,20 @@
-//! The appends and reads of one list, and the order of transactions that follows from them.
+//! Collects the appends and reads of one list, and derives dependencies between transactions from
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Dependency, Graph};
 use super::{Found, Kind, Outcome};
 
-/// Transactions are named by their places in the history.
+/// The history of one list, in which transactions are identified by their index in the overall
+/// history.
 #[derive(Default)]
 pub struct List<'h> {
     /// The transaction that appends each value.
     writers: BTreeMap<u64, usize>,
     /// The values that each transaction appends.
     appends: BTreeMap<usize, Vec<u64>>,
-    /// Readers with what they saw, without their own appends.
+    /// Each reading transaction and the values that it saw, excluding its own appends.
     reads: Vec<(usize, &'h [u64])>,
     longest: (usize, &'h [u64]),
 }
@@ -23,7 +25,8 @@ impl<'h> List<'h> {
         self.appends.entry(writer).or_default().push(value);
     }
 
-    /// Called after the reader's earlier appends, and before its later ones.
+    /// Records a read. This must be called in step order, after the reader's earlier appends and
+    /// before its later ones.
     pub fn read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), Found> {
         let own = self.appends.get(&reader).map_or(&[][..], Vec::as_slice);
         let seen = values.strip_suffix(own).ok_or_else(|| (Kind::InternalRead, vec![reader]))?;
@@ -34,7 +37,8 @@ impl<'h> List<'h> {
         Ok(())
     }
 
-    /// Finds the anomalies that are no cycles. The other methods rely on that.
+    /// Checks for the anomalies that do not involve a cycle. `seen_writers` and `add_dependencies`
+    /// assume that this check has passed.
     pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), Found> {
         for &(reader, seen) in &self.reads {
             let mut rest = seen;
@@ -59,7 +63,7 @@ impl<'h> List<'h> {
         Ok(())
     }
 
-    /// The writer of each value of the longest read.
+    /// Returns the transaction that wrote each value in the longest read.
     pub fn seen_writers(&self) -> Vec<usize> {
         self.longest.1.iter().map(|value| self.writers[value]).collect()
     }
@@ -68,7 +72,8 @@ impl<'h> List<'h> {
         let order = self.seen_writers();
         let is_unseen =
             |it: &usize| matches!(outcomes[*it], Outcome::Committed(_)) && !order.contains(it);
-        // These follow all that was read, in an unknown order.
+        // Committed appends that no read observed come after all observed ones, in an unknown
+        // order.
         let unseen: Vec<usize> = self.appends.keys().copied().filter(is_unseen).collect();
         let writers_after = |length: usize| order.get(length..=length).unwrap_or(&unseen);
         for (length, writer) in (1..).zip(&order) {

@@ -1,13 +1,17 @@
-//! Checks whether transactions over several lists are strictly serializable. The method is that of
+//! Checks whether transactions over several lists are strictly serializable, using the method of
 //! Elle (Kingsbury and Alvaro, 2020).
+//!
+//! The checker infers from the reads which transactions must precede which others. If these
+//! dependencies form a cycle, no serial order exists:
 //!
 //! ```text
 //!  a: read x = [], append y 1        a precedes b, as it missed the 2
 //!  b: read y = [], append x 2        b precedes a, as it missed the 1: a cycle
 //! ```
 //!
-//! Each value is appended to its list once, so a read shows the order of all earlier appends. A
-//! transaction with an unknown outcome counts as committed if a read has one of its values.
+//! Each value is appended to its list only once, so a read reveals the order of all earlier
+//! appends. A transaction with an unknown outcome counts as committed if any read contains one of
+//! its values.
 
 mod graph;
 mod list;
@@ -23,20 +27,21 @@ use list::List;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<Key> {
     Append(Key, u64),
-    /// The values count only if the transaction is committed.
+    /// A read of a whole list. The values are ignored unless the transaction committed.
     Read(Key, Vec<u64>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// With the time of the reply.
+    /// The transaction committed, and its reply arrived at the given time.
     Committed(u64),
     Aborted,
-    /// It may take effect at any time after it was sent, or never.
+    /// The transaction may take effect at any time after it was sent, or never.
     Unknown,
 }
 
-/// All times are of one clock, in any unit.
+/// A transaction as observed by its client. Timestamps may be in any unit but must all come from
+/// the same clock.
 #[derive(Clone, Debug)]
 pub struct Transaction<Key> {
     pub steps: Vec<Step<Key>>,
@@ -44,34 +49,37 @@ pub struct Transaction<Key> {
     pub outcome: Outcome,
 }
 
-/// The names in parentheses are those of Adya.
+/// The kinds of anomaly that the checker detects. The names in parentheses follow Adya's
+/// classification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// No transaction has appended a value that was read.
+    /// A read contains a value that no transaction appended.
     UnwrittenValue,
     DuplicateValue,
-    /// A read has a value of an aborted transaction (G1a).
+    /// A read contains a value appended by an aborted transaction (G1a).
     AbortedRead,
-    /// A read has the appends of another transaction in part, or out of order (G1b).
+    /// A read contains only some of another transaction's appends, or contains them out of order
+    /// (G1b).
     IntermediateRead,
-    /// A read lacks an earlier append of its own transaction, or has a later one.
+    /// A read misses an earlier append by its own transaction, or contains a later one.
     InternalRead,
-    /// Neither of two reads of a list begins with the other.
+    /// Two reads of the same list disagree: neither is a prefix of the other.
     IncompatibleOrder,
-    /// A cycle of appends (G0).
+    /// A cycle consisting only of write-write dependencies (G0).
     WriteCycle,
-    /// A cycle that needs a read of an append (G1c).
+    /// A cycle that includes a write-read dependency (G1c).
     ReadCycle,
-    /// A cycle that needs a read that missed an append (G2): a lost update, read skew, write skew.
+    /// A cycle that includes a read that missed an append (G2), such as a lost update, read skew or
+    /// write skew.
     AntiDependencyCycle,
-    /// A cycle that needs the order in time: a stale read, a lost write.
+    /// A cycle that includes a real-time dependency, such as a stale read or a lost write.
     RealTimeCycle,
 }
 
 #[derive(Clone, Debug)]
 pub struct Anomaly {
     pub kind: Kind,
-    /// The transactions that show it. In a cycle, each precedes the next.
+    /// The transactions that demonstrate the anomaly. In a cycle, each one precedes the next.
     evidence: Vec<String>,
 }
 
@@ -81,16 +89,16 @@ impl fmt::Display for Anomaly {
     }
 }
 
-/// An anomaly, with the places of its transactions in the history.
+/// An anomaly and the indexes in the history of the transactions involved.
 type Found = (Kind, Vec<usize>);
 
-/// Each list is empty at the beginning.
+/// Checks that `history` is strictly serializable, assuming that every list starts out empty.
 ///
 /// # Errors
-/// The first anomaly.
+/// Returns the first anomaly found.
 ///
 /// # Panics
-/// If two steps append the same value to the same list.
+/// Panics if two steps append the same value to the same list.
 pub fn check<Key: Ord + Debug>(history: &[Transaction<Key>]) -> Result<(), Anomaly> {
     find(history).map_err(|(kind, places)| {
         let evidence = places.into_iter().map(|place| format!("{:?}", history[place]));

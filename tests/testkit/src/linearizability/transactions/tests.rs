@@ -1,9 +1,10 @@
-//! A history for each anomaly, and a comparison with a search through all orders.
+//! Tests the transaction checker with an example of each anomaly, and against a brute-force search.
 
 use super::{Kind, Outcome, Step, Transaction, check};
 
-/// Commas separate transactions. `x+1` appends, `x=12` reads 1 and 2, `3-4` are the times, `!` is
-/// an abort, and `?` an unknown outcome. Without times, all are concurrent.
+/// Parses a history of comma-separated transactions. `x+1` appends 1 to list `x`, `x=12` reads the
+/// values 1 and 2, and `3-4` gives the start and end times. `!` marks an abort and `?` an unknown
+/// outcome. Transactions without times are all concurrent.
 fn history(text: &str) -> Vec<Transaction<u8>> {
     let digit = |it: &u8| u64::from(it - b'0');
     let transaction = |text: &str| {
@@ -69,7 +70,8 @@ fn only_the_transactions_of_the_cycle_are_shown() {
     assert_eq!(check(&history).unwrap_err().evidence, expected);
 }
 
-/// Whether some order of the transactions explains their reads.
+/// Returns whether some serial order of the transactions explains their reads, by trying every
+/// order.
 fn has_order(left: &[Transaction<usize>], lists: &[Vec<u64>; 2]) -> bool {
     let is_next = |(place, next): (usize, &Transaction<usize>)| {
         let precedes =
@@ -90,7 +92,8 @@ fn has_order(left: &[Transaction<usize>], lists: &[Vec<u64>; 2]) -> bool {
         || left.iter().enumerate().any(is_next)
 }
 
-/// Serial transactions, with some stale reads, lost appends, and wrong times and outcomes.
+/// Generates a serial history, with occasional stale reads, lost appends, and incorrect times and
+/// outcomes.
 fn random_history(random: &mut fastrand::Rng) -> Vec<Transaction<usize>> {
     let mut lists = [Vec::new(), Vec::new()];
     let mut history = Vec::new();
